@@ -10,10 +10,9 @@
 //!
 //! After a crash before 3 the note is still there, and opening the store deletes what has the load's timestamp in the noted ranges
 //! ([`recover`], idempotent). Deleting undoes exactly the load, because it put only keys of which no committed version existed
-//! ([`Part::fresh`]), under locks or in hidden keys that nobody else could put meanwhile.
+//! ([`Part::fresh`], [`Part::load`]), under locks or in hidden keys that nobody else could put meanwhile.
 
 use super::commit::stamped;
-use super::sorted::Entry;
 use super::store::{Shared, keyspace_name};
 use super::writes::{Part, WriteSet};
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Slice};
@@ -26,19 +25,22 @@ const UNDO_CHUNK: usize = 10_000;
 
 const NOTE: &[u8] = b"bulk:";
 
-/// Whether a part goes into tables of its own.
+/// Whether the map of a part goes into tables of its own.
 pub(crate) fn is_large_part(shared: &Shared, part: &Part) -> bool {
     part.fresh && part.map.len() >= shared.options.bulk_keys
 }
 
-/// Whether a transaction has such a part.
+/// Whether a transaction has such a part, or a load.
 pub(crate) fn is_large(shared: &Shared, writes: &WriteSet) -> bool {
-    writes.parts().iter().any(|part| is_large_part(shared, part))
+    writes.has_load() || writes.parts().iter().any(|part| is_large_part(shared, part))
 }
 
 /// The large parts of a round.
 pub(crate) struct Large<'a> {
+    /// Those whose maps are large.
     parts: Vec<(u64, &'a Part)>,
+    /// Those that have loads.
+    loads: Vec<(u64, &'a Part)>,
     notes: Vec<Vec<u8>>,
 }
 
@@ -48,35 +50,40 @@ pub(crate) fn begin<'a>(
     round: impl Iterator<Item = (u64, &'a WriteSet)>,
     batch: &mut OwnedWriteBatch,
 ) -> Large<'a> {
-    let mut large = Large { parts: Vec::new(), notes: Vec::new() };
+    let mut large = Large { parts: Vec::new(), loads: Vec::new(), notes: Vec::new() };
     for (timestamp, writes) in round {
-        for part in writes.parts().iter().filter(|part| is_large_part(shared, part)) {
-            let (Some(first), Some(last)) = (part.map.first_key(), part.map.last_key()) else {
-                continue;
-            };
+        for part in writes.parts() {
+            let map = part.map.first_key().zip(part.map.last_key()).filter(|_| is_large_part(shared, part));
+            let bounds = part.load.bounds().chain(map).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
+            let Some((first, last)) = bounds else { continue };
             let key = [NOTE, &timestamp.to_be_bytes(), part.space.name.as_bytes()].concat();
             let first_length = (first.len() as u16).to_le_bytes();
             batch.insert(&shared.own, key.clone(), [&first_length, first, last].concat());
             large.notes.push(key);
-            large.parts.push((timestamp, part));
+            large.parts.extend(map.map(|_| (timestamp, part)));
+            large.loads.extend((!part.load.is_empty()).then_some((timestamp, part)));
         }
     }
     large
 }
 
-/// Writes the tables, with so many threads at a time, each a range of a part's keys.
+/// Writes the tables, with so many threads at a time, each a load or a range of a map's keys.
 pub(crate) fn ingest(large: &Large<'_>, threads: usize) -> fjall::Result<()> {
     let ranges = threads.div_ceil(large.parts.len().max(1));
     let tables = large
         .parts
         .iter()
         .flat_map(|(timestamp, part)| part.map.parts(ranges).map(move |entries| (*timestamp, part, entries)));
-    let tables = Mutex::new(tables);
+    let (loads, tables) = (Mutex::new(large.loads.iter()), Mutex::new(tables));
+    let next_load = || loads.lock().next();
     let next = || tables.lock().next();
     thread::scope(|scope| {
         let work = || -> fjall::Result<()> {
+            while let Some((timestamp, part)) = next_load() {
+                write_table(*timestamp, part, part.load.iter())?;
+            }
             while let Some((timestamp, part, entries)) = next() {
-                write_table(timestamp, part, entries)?;
+                write_table(timestamp, part, entries.map(Ok))?;
             }
             Ok(())
         };
@@ -87,13 +94,17 @@ pub(crate) fn ingest(large: &Large<'_>, threads: usize) -> fjall::Result<()> {
     })
 }
 
-fn write_table<'a>(timestamp: u64, part: &Part, entries: impl Iterator<Item = Entry<'a>>) -> fjall::Result<()> {
+fn write_table<B: AsRef<[u8]> + Into<Slice>>(
+    timestamp: u64,
+    part: &Part,
+    entries: impl Iterator<Item = std::io::Result<(B, Option<B>)>>,
+) -> fjall::Result<()> {
     let mut table = part.space.keyspace.start_ingestion()?;
     let mut scratch = Vec::new();
     // A part whose writes are all fresh holds no deletes of committed keys; own inserts that were deleted again are not there.
-    for (key, payload) in entries {
-        if let Some(payload) = payload {
-            table.write(key, stamped(timestamp, payload, &mut scratch))?;
+    for entry in entries {
+        if let (key, Some(payload)) = entry? {
+            table.write(key, stamped(timestamp, payload.as_ref(), &mut scratch))?;
         }
     }
     table.finish()

@@ -267,13 +267,15 @@ impl Committer {
     /// Whether there is room on the disk for a request. What it takes to commit the prepared transactions is kept free for them.
     fn check_room(&self, shared: &Shared, request: &Request) -> Result<()> {
         let reserve = shared.options.disk_reserve / if request.uses_reserve { LAST } else { 1 };
-        let kept = reserve.saturating_add(COPIES * self.prepared.bytes() as u64);
+        let kept = reserve.saturating_add(COPIES * self.prepared.size());
         let needed = match &request.task {
-            Task::Commit => kept,
+            Task::Commit => kept.saturating_add(COPIES * request.writes.spilled()),
             // For its record, and to commit it.
-            Task::Prepare(_) => kept.saturating_add(2 * COPIES * request.writes.bytes() as u64),
+            Task::Prepare(_) => {
+                kept.saturating_add(2 * COPIES * (request.writes.bytes() as u64 + request.writes.spilled()))
+            }
             Task::Finish { name, commit: true } => {
-                COPIES * self.prepared.get(name).map_or(0, |prepared| prepared.bytes) as u64
+                COPIES * self.prepared.get(name).map_or(0, |prepared| prepared.bytes as u64 + prepared.writes.spilled())
             }
             Task::Finish { commit: false, .. } | Task::Admit => 0,
         };

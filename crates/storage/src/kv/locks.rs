@@ -6,23 +6,30 @@
 //!   waits that close a cycle the last one to register sees all others, and it is the one that fails with 40P01 (the rule of
 //!   PostgreSQL: whoever detects, dies). Edges are derived from the live queues, never stored, and so cannot be stale: a waiter
 //!   waits for the conflicting holders and the conflicting waiters ahead of it (Özsu & Valduriez, section 5.2.3).
-//! * Lock order inside: `waits` or `runs`, then one shard; never two shards at once, never `waits` with `runs`.
+//! * Lock order inside: `waits` or `implicit`, then one shard; never two shards at once, never `waits` with `implicit`.
 //!
 //! Loads lock very many keys, so they lock them as *runs*: sorted keys in one place rather than an entry per key (the idea of
 //! implicit locks, as InnoDB has them for inserted rows). Whoever wants a key of another's run makes the run's lock on that one key
-//! explicit, in the name of the run's owner, and then waits as usual. `runs` is held shared from looking into the runs to having
+//! explicit, in the name of the run's owner, and then waits as usual. `implicit` is held shared from looking into the runs to having
 //! entered the queue, and exclusively while a run is entered, whose keys are compared with all queues meanwhile; so of two owners one
-//! always sees the other.
+//! always sees the other. Where even runs take too much memory, they give way to [`ranges`].
 //!
 //! When an epoch begins ([`LockTable::admit`]), transactions of older ones can never commit. Their locks are taken from them at once, those who
 //! wait for these get them, and they get no others. What an epoch's transactions have *prepared* keeps its locks.
+
+mod queue;
+mod ranges;
+
+pub(crate) use ranges::LockedRange;
 
 use super::sorted::SortedMap;
 use atoll_model::{Error, ErrorKind, Result};
 use fjall::Slice;
 use parking_lot::{Mutex, RwLock};
+use queue::{Queue, Waiter};
+use ranges::{ENDS, Ranges};
 use std::collections::hash_map::{Entry, HashMap, RandomState};
-use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashSet};
 use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -79,86 +86,6 @@ struct Holder {
     epoch: u64,
 }
 
-struct Waiter {
-    ticket: u64,
-    owner: Holder,
-    mode: LockMode,
-    granted: oneshot::Sender<()>,
-}
-
-/// Who holds one key and who waits for it. One holder is the rule, so the others are kept apart; there are none without a first.
-#[derive(Default)]
-struct Queue {
-    first: Option<(Holder, LockMode)>,
-    others: Vec<(Holder, LockMode)>,
-    waiters: VecDeque<Waiter>,
-}
-
-impl Queue {
-    fn holders(&self) -> impl Iterator<Item = &(Holder, LockMode)> {
-        self.first.iter().chain(&self.others)
-    }
-
-    /// How an owner holds the key, if it does.
-    fn mode(&self, owner: Holder) -> Option<LockMode> {
-        self.holders().find(|(o, _)| *o == owner).map(|(_, mode)| *mode)
-    }
-
-    /// Takes the key from those owners.
-    fn release(&mut self, whose: impl Fn(Holder) -> bool) {
-        self.others.retain(|(owner, _)| !whose(*owner));
-        if self.first.is_some_and(|(owner, _)| whose(owner)) {
-            self.first = self.others.pop();
-        }
-    }
-
-    fn is_idle(&self) -> bool {
-        self.first.is_none() && self.waiters.is_empty()
-    }
-
-    /// Whether `owner` may have `mode` as far as the holders are concerned.
-    fn compatible(&self, owner: Holder, mode: LockMode) -> bool {
-        self.holders().all(|(o, m)| *o == owner || !mode.conflicts(*m))
-    }
-
-    fn hold(&mut self, owner: Holder, mode: LockMode) {
-        if let Some((_, held)) = self.first.iter_mut().chain(&mut self.others).find(|(o, _)| *o == owner) {
-            *held = (*held).max(mode);
-        } else if self.first.is_none() {
-            self.first = Some((owner, mode));
-        } else {
-            self.others.push((owner, mode));
-        }
-    }
-
-    /// Serves waiters from the front as long as they fit.
-    fn grant(&mut self) {
-        while let Some(next) = self.waiters.front() {
-            if next.granted.is_closed() {
-                self.waiters.pop_front();
-                continue;
-            }
-            if !self.compatible(next.owner, next.mode) {
-                return;
-            }
-            if let Some(next) = self.waiters.pop_front() {
-                self.hold(next.owner, next.mode);
-                // A receiver that has just gone away leaves the lock held; its owner releases it with the others.
-                let _ = next.granted.send(());
-            }
-        }
-    }
-
-    /// Those for whom `owner`'s waits in this queue wait.
-    fn blockers(&self, owner: u64, out: &mut Vec<u64>) {
-        for (at, waiter) in self.waiters.iter().enumerate().filter(|(_, w)| w.owner.id == owner) {
-            let holders = self.holders().filter(|(o, m)| o.id != owner && waiter.mode.conflicts(*m)).map(|(o, _)| o.id);
-            let ahead = self.waiters.iter().take(at).filter(|w| w.owner.id != owner && waiter.mode.conflicts(w.mode));
-            out.extend(holders.chain(ahead.map(|w| w.owner.id)));
-        }
-    }
-}
-
 /// Keys that an owner holds exclusively without an entry for each.
 struct Run {
     owner: Holder,
@@ -175,16 +102,45 @@ impl Run {
     }
 }
 
+/// The locks that have no entry.
+#[derive(Default)]
+struct Implicit {
+    /// By numbering.
+    runs: HashMap<u64, Vec<Run>>,
+    ranges: Ranges,
+}
+
+impl Implicit {
+    fn run_with(&self, space: u64, key: &[u8]) -> Option<&Run> {
+        self.runs.get(&space)?.iter().find(|run| run.contains(key))
+    }
+
+    fn release(&mut self, whose: impl Fn(Holder) -> bool) {
+        self.runs.values_mut().for_each(|runs| runs.retain(|run| !whose(run.owner)));
+        self.runs.retain(|_, runs| !runs.is_empty());
+        self.ranges.release(whose);
+    }
+}
+
+/// What came of asking for a lock.
+enum Asked<'a> {
+    Granted,
+    /// Another holds it, and waiting was not wanted.
+    Refused,
+    Queued(oneshot::Receiver<()>, WaitGuard<'a>),
+    /// It lies in a range of this owner.
+    Covered(Holder),
+}
+
 /// The locks of one store.
 pub(crate) struct LockTable {
-    /// Runs by numbering.
-    runs: RwLock<HashMap<u64, Vec<Run>>>,
+    implicit: RwLock<Implicit>,
     shards: Vec<Mutex<HashMap<LockKey, Queue>>>,
     hasher: RandomState,
     waits: Mutex<HashMap<u64, Vec<LockKey>>>,
     /// Numbers owners and waits.
     counter: AtomicU64,
-    /// Owners of older epochs get no locks. Changes while `runs` is held exclusively.
+    /// Owners of older epochs get no locks. Changes while `implicit` is held exclusively.
     epoch: AtomicU64,
 }
 
@@ -192,7 +148,7 @@ impl LockTable {
     /// A table without locks, in this epoch.
     pub(crate) fn new(epoch: u64) -> Arc<Self> {
         Arc::new(LockTable {
-            runs: RwLock::default(),
+            implicit: RwLock::default(),
             shards: (0..SHARDS).map(|_| Mutex::new(HashMap::new())).collect(),
             hasher: RandomState::new(),
             waits: Mutex::new(HashMap::new()),
@@ -208,6 +164,7 @@ impl LockTable {
             holder: Holder { id: self.counter.fetch_add(1, Ordering::Relaxed), epoch },
             held: Arc::default(),
             run_bytes: AtomicUsize::new(0),
+            escalated: AtomicBool::new(false),
             sealed: AtomicBool::new(false),
         }
     }
@@ -219,11 +176,10 @@ impl LockTable {
 
     /// Begins an epoch: all owners of older ones lose their locks, except those of the numbers in `prepared`.
     pub(crate) fn admit(&self, epoch: u64, prepared: &HashSet<u64>) {
-        let mut runs = self.runs.write();
+        let mut implicit = self.implicit.write();
         self.epoch.store(epoch, Ordering::Relaxed);
         let over = |owner: Holder| is_over(owner.epoch, epoch) && !prepared.contains(&owner.id);
-        runs.values_mut().for_each(|runs| runs.retain(|run| !over(run.owner)));
-        runs.retain(|_, runs| !runs.is_empty());
+        implicit.release(over);
         for shard in &self.shards {
             shard.lock().retain(|_, queue| {
                 // Whoever waited learns it from the loss of its sender.
@@ -273,7 +229,7 @@ impl LockTable {
         false
     }
 
-    /// Those of the ascending `keys` that have an entry. Called with `runs` held exclusively, so that none gets one meanwhile.
+    /// Those of the ascending `keys` that have an entry. Called with `implicit` held exclusively, so that none gets one meanwhile.
     fn explicit<'a>(&self, space: u64, keys: &[&'a [u8]]) -> BTreeSet<&'a [u8]> {
         let entries: usize = self.shards.iter().map(|shard| shard.lock().len()).sum();
         if entries > keys.len() {
@@ -294,7 +250,7 @@ impl LockTable {
 
     /// Number of keys that are locked now.
     pub(crate) fn len(&self) -> usize {
-        let in_runs: usize = self.runs.read().values().flatten().map(|run| run.keys.len()).sum();
+        let in_runs: usize = self.implicit.read().runs.values().flatten().map(|run| run.keys.len()).sum();
         in_runs + self.shards.iter().map(|s| s.lock().len()).sum::<usize>()
     }
 }
@@ -306,6 +262,8 @@ pub(crate) struct LockOwner {
     held: Arc<Mutex<Vec<LockKey>>>,
     /// What its runs take.
     run_bytes: AtomicUsize,
+    /// Further locks are kept as ranges.
+    escalated: AtomicBool,
     /// It gets no more locks: those that it has are on record.
     sealed: AtomicBool,
 }
@@ -338,51 +296,82 @@ impl LockOwner {
     /// # Errors
     /// `LockTimeout`, `Deadlock`: the locks held before stay. `CoordinatorChanged`: they do not. `NoActiveTransaction` once sealed.
     pub(crate) async fn lock(&self, space: u64, key: &[u8], mode: LockMode, wait: LockWait) -> Result<bool> {
-        let key = LockKey { space, key: Slice::new(key) };
-        let (granted, mut guard) = {
-            let runs = self.table.runs.read();
-            self.check()?;
-            if let Some(run) = runs.get(&space).and_then(|runs| runs.iter().find(|run| run.contains(&key.key))) {
-                if run.owner == self.holder {
-                    return Ok(true);
-                }
-                self.table.make_explicit(run, &key);
-            }
-            let mut shard = self.table.shard(&key).lock();
-            let queue = match shard.entry(key.clone()) {
-                Entry::Vacant(vacant) => {
-                    vacant.insert(Queue { first: Some((self.holder, mode)), ..Queue::default() });
-                    self.held.lock().push(key);
-                    return Ok(true);
-                }
-                Entry::Occupied(occupied) => occupied.into_mut(),
+        if self.escalated.load(Ordering::Relaxed) && self.lock_in_range(space, key, mode)? {
+            return Ok(true);
+        }
+        loop {
+            let end = match self.ask(space, key, mode, wait)? {
+                Asked::Granted => return Ok(true),
+                Asked::Refused => return Ok(false),
+                Asked::Queued(granted, guard) => return self.wait(granted, guard, wait).await.map(|()| true),
+                Asked::Covered(_) if wait == LockWait::Never => return Ok(false),
+                Asked::Covered(owner) => self.ask(ENDS, &owner.id.to_be_bytes(), LockMode::Shared, wait)?,
             };
-            let held = queue.mode(self.holder);
-            if held.is_some_and(|m| m >= mode) {
-                return Ok(true);
+            if let Asked::Queued(granted, guard) = end {
+                self.wait(granted, guard, wait).await?;
             }
-            if queue.compatible(self.holder, mode) && (held.is_some() || queue.waiters.is_empty()) {
-                queue.hold(self.holder, mode);
-                if held.is_none() {
-                    self.held.lock().push(key);
-                }
-                return Ok(true);
+        }
+    }
+
+    /// Takes a lock by extending a range, if nobody else has to do with the key.
+    fn lock_in_range(&self, space: u64, key: &[u8], mode: LockMode) -> Result<bool> {
+        let mut implicit = self.table.implicit.write();
+        self.check()?;
+        let entry = LockKey { space, key: Slice::new(key) };
+        let mut others = implicit.runs.get(&space).into_iter().flatten().filter(|run| run.owner != self.holder);
+        let is_free = !others.any(|run| run.contains(key))
+            && implicit.ranges.obstacle(self.holder, space, key, mode).is_none()
+            && !self.table.shard(&entry).lock().contains_key(&entry);
+        if is_free {
+            implicit.ranges.extend(self.holder, space, key, mode);
+        }
+        Ok(is_free)
+    }
+
+    fn ask(&self, space: u64, key: &[u8], mode: LockMode, wait: LockWait) -> Result<Asked<'_>> {
+        let key = LockKey { space, key: Slice::new(key) };
+        let implicit = self.table.implicit.read();
+        self.check()?;
+        if let Some(run) = implicit.run_with(space, &key.key) {
+            if run.owner == self.holder {
+                return Ok(Asked::Granted);
             }
-            if wait == LockWait::Never {
-                return Ok(false);
+            self.table.make_explicit(run, &key);
+        }
+        let mut shard = self.table.shard(&key).lock();
+        let entry = shard.entry(key.clone());
+        let held = if let Entry::Occupied(queue) = &entry { queue.get().mode(self.holder) } else { None };
+        if held.is_some_and(|m| m >= mode) {
+            return Ok(Asked::Granted);
+        }
+        if let Some(owner) = implicit.ranges.obstacle(self.holder, space, &key.key, mode) {
+            return Ok(Asked::Covered(owner));
+        }
+        let queue = entry.or_default();
+        if queue.compatible(self.holder, mode) && (held.is_some() || queue.waiters.is_empty()) {
+            queue.hold(self.holder, mode);
+            if held.is_none() {
+                self.held.lock().push(key);
             }
-            let (sender, receiver) = oneshot::channel();
-            let ticket = self.table.counter.fetch_add(1, Ordering::Relaxed);
-            let waiter = Waiter { ticket, owner: self.holder, mode, granted: sender };
-            if held.is_some() {
-                queue.waiters.push_front(waiter);
-            } else {
-                queue.waiters.push_back(waiter);
-                // Listed before it is granted, so that an abandoned wait is cleaned up with the rest.
-                self.held.lock().push(key.clone());
-            }
-            (receiver, WaitGuard { owner: self, key, ticket, done: false })
-        };
+            return Ok(Asked::Granted);
+        }
+        if wait == LockWait::Never {
+            return Ok(Asked::Refused);
+        }
+        let (sender, receiver) = oneshot::channel();
+        let ticket = self.table.counter.fetch_add(1, Ordering::Relaxed);
+        let waiter = Waiter { ticket, owner: self.holder, mode, granted: sender };
+        if held.is_some() {
+            queue.waiters.push_front(waiter);
+        } else {
+            queue.waiters.push_back(waiter);
+            // Listed before it is granted, so that an abandoned wait is cleaned up with the rest.
+            self.held.lock().push(key.clone());
+        }
+        Ok(Asked::Queued(receiver, WaitGuard { owner: self, key, ticket, done: false }))
+    }
+
+    async fn wait(&self, granted: oneshot::Receiver<()>, mut guard: WaitGuard<'_>, wait: LockWait) -> Result<()> {
         {
             let mut waits = self.table.waits.lock();
             waits.entry(self.holder.id).or_default().push(guard.key.clone());
@@ -394,12 +383,14 @@ impl LockOwner {
             }
         }
         let outcome = match wait {
-            LockWait::Timeout(limit) if !limit.is_zero() => tokio::time::timeout(limit, granted).await.is_ok(),
+            LockWait::Timeout(limit) if !limit.is_zero() => {
+                matches!(tokio::time::timeout(limit, granted).await, Ok(Ok(())))
+            }
             _ => granted.await.is_ok(),
         };
         if outcome {
             guard.done = true;
-            return Ok(true);
+            return Ok(());
         }
         self.check()?;
         Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout")
@@ -412,25 +403,29 @@ impl LockOwner {
     /// As [`LockOwner::lock`]; `Ok(false)`: one is held by another, and waiting was not wanted.
     pub(crate) async fn lock_run(&self, space: u64, keys: &[&[u8]], wait: LockWait) -> Result<bool> {
         let contended = {
-            let mut runs = self.table.runs.write();
+            let Implicit { runs, ranges } = &mut *self.table.implicit.write();
             self.check()?;
             let of_space = runs.entry(space).or_default();
             let mut contended = self.table.explicit(space, keys);
             for run in of_space.iter().filter(|run| run.owner != self.holder) {
                 contended.extend(keys.iter().copied().filter(|key| run.contains(key)));
             }
-            if contended.len() < keys.len() {
-                // A load in key order makes one run, however many calls it takes.
-                let follows = |run: &Run| run.owner == self.holder && run.keys.last_key() < keys.first().copied();
-                let at = of_space.iter().position(follows).unwrap_or(of_space.len());
+            let is_covered = |key: &&[u8]| ranges.obstacle(self.holder, space, key, LockMode::Exclusive).is_some();
+            contended.extend(keys.iter().copied().filter(is_covered));
+            let mut free = keys.iter().filter(|key| contended.is_empty() || !contended.contains(*key));
+            if self.escalated.load(Ordering::Relaxed) {
+                for key in [free.next(), free.next_back()].into_iter().flatten() {
+                    ranges.extend(self.holder, space, key, LockMode::Exclusive);
+                }
+            } else if contended.len() < keys.len() {
+                let at = of_space.iter().position(|run| run.owner == self.holder).unwrap_or(of_space.len());
                 if at == of_space.len() {
                     of_space.push(Run { owner: self.holder, held: self.held.clone(), keys: SortedMap::default() });
                 }
                 let run = &mut of_space[at].keys;
                 let before = run.bytes();
-                let free = keys.iter().filter(|key| contended.is_empty() || !contended.contains(*key));
                 free.for_each(|key| run.set(key, None));
-                self.run_bytes.fetch_add(run.bytes() - before, Ordering::Relaxed);
+                self.run_bytes.fetch_add(run.bytes().saturating_sub(before), Ordering::Relaxed);
             }
             contended
         };
@@ -442,12 +437,19 @@ impl LockOwner {
         Ok(true)
     }
 
+    /// Keeps further locks as ranges, which take no more memory.
+    pub(crate) fn escalate(&self) {
+        if !self.escalated.load(Ordering::Relaxed) {
+            self.restore(ENDS, &self.holder.id.to_be_bytes(), LockMode::Exclusive);
+            self.escalated.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Gives every lock back and wakes those who waited.
     pub(crate) fn release_all(&self) {
-        if self.run_bytes.swap(0, Ordering::Relaxed) > 0 {
-            let mut runs = self.table.runs.write();
-            runs.values_mut().for_each(|runs| runs.retain(|run| run.owner != self.holder));
-            runs.retain(|_, runs| !runs.is_empty());
+        let escalated = self.escalated.swap(false, Ordering::Relaxed);
+        if self.run_bytes.swap(0, Ordering::Relaxed) > 0 || escalated {
+            self.table.implicit.write().release(|owner| owner == self.holder);
         }
         let held = std::mem::take(&mut *self.held.lock());
         for key in held {
@@ -484,7 +486,7 @@ impl LockOwner {
     pub(crate) fn single(&self) -> impl Iterator<Item = (u64, Slice, LockMode)> {
         // Who holds a shard may ask for the list, so not the other way round.
         let keys = self.held.lock().clone();
-        keys.into_iter().filter_map(|key| {
+        keys.into_iter().filter(|key| key.space != ENDS).filter_map(|key| {
             let mode = self.table.shard(&key).lock().get(&key)?.mode(self.holder)?;
             Some((key.space, key.key, mode))
         })
@@ -492,9 +494,20 @@ impl LockOwner {
 
     /// The keys that it has locked in runs, by numbering.
     pub(crate) fn runs(&self) -> Vec<(u64, SortedMap)> {
-        let runs = self.table.runs.read();
-        let all = runs.iter().flat_map(|(space, runs)| runs.iter().map(|run| (*space, run)));
+        let implicit = self.table.implicit.read();
+        let all = implicit.runs.iter().flat_map(|(space, runs)| runs.iter().map(|run| (*space, run)));
         all.filter(|(_, run)| run.owner == self.holder).map(|(space, run)| (space, run.keys.clone())).collect()
+    }
+
+    /// The ranges in which it has locked keys.
+    pub(crate) fn ranges(&self) -> Vec<LockedRange> {
+        self.table.implicit.read().ranges.of(self.holder)
+    }
+
+    /// As [`LockOwner::restore`], of one end of a range.
+    pub(crate) fn restore_range(&self, space: u64, end: &[u8], mode: LockMode) {
+        self.escalate();
+        self.table.implicit.write().ranges.extend(self.holder, space, end, mode);
     }
 
     /// Gives it a lock that nobody has one against.
@@ -508,7 +521,7 @@ impl LockOwner {
     pub(crate) fn restore_run(&self, space: u64, keys: SortedMap) {
         self.run_bytes.fetch_add(keys.bytes(), Ordering::Relaxed);
         let run = Run { owner: self.holder, held: self.held.clone(), keys };
-        self.table.runs.write().entry(space).or_default().push(run);
+        self.table.implicit.write().runs.entry(space).or_default().push(run);
     }
 
     /// Bytes of memory that its locks take.

@@ -58,6 +58,7 @@ impl Listed {
 pub(crate) struct PreparedSet {
     by_name: HashMap<Arc<str>, Prepared>,
     bytes: usize,
+    spilled: u64,
     serializable: usize,
 }
 
@@ -74,9 +75,9 @@ impl PreparedSet {
         self.by_name.iter()
     }
 
-    /// Bytes of memory that all of them take.
-    pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+    /// Bytes that all of them take, in memory and in temporary files.
+    pub(crate) fn size(&self) -> u64 {
+        self.bytes as u64 + self.spilled
     }
 
     /// Takes another, unless all would take more than `limit` bytes.
@@ -100,6 +101,7 @@ impl PreparedSet {
             ));
         }
         self.bytes += prepared.bytes;
+        self.spilled += prepared.writes.spilled();
         self.serializable += usize::from(prepared.reads.is_some());
         self.by_name.insert(name.clone(), prepared);
         Ok(())
@@ -109,6 +111,7 @@ impl PreparedSet {
         let prepared = self.by_name.remove(name)?;
         self.serializable -= usize::from(prepared.reads.is_some());
         self.bytes -= prepared.bytes;
+        self.spilled -= prepared.writes.spilled();
         Some(prepared)
     }
 

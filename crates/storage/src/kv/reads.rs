@@ -86,7 +86,11 @@ impl ReadSet {
 
     /// Whether it read something that `writes` changes.
     pub(crate) fn conflicts_with(&self, writes: &WriteSet) -> bool {
-        writes.parts().iter().any(|part| part.map.iter().any(|(key, _)| self.has_read(part.space.index, key)))
+        writes.parts().iter().any(|part| {
+            // A load counts as a write of the whole site.
+            !part.load.is_empty() && self.spaces.contains_key(&part.space.index)
+                || part.map.iter().any(|(key, _)| self.has_read(part.space.index, key))
+        })
     }
 }
 
@@ -123,6 +127,9 @@ impl History {
     pub(crate) fn record(&mut self, timestamp: u64, writes: &WriteSet) {
         if writes.is_empty() {
             return;
+        }
+        if writes.has_load() {
+            return self.clear(timestamp);
         }
         let keys =
             |part: &'_ Part| part.map.iter().map(|(key, _)| (part.space.index, Slice::new(key))).collect::<Vec<_>>();

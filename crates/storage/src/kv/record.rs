@@ -52,6 +52,10 @@ mod tag {
     pub(super) const LOCK_RUN: u8 = 9;
     /// The end of the record: when it was prepared; in `payload` the number of pieces before this one.
     pub(super) const END: u8 = 10;
+    /// Any key of the numbering from `key` to `payload` may be locked shared.
+    pub(super) const RANGE_SHARED: u8 = 11;
+    /// As above, exclusively.
+    pub(super) const RANGE_EXCLUSIVE: u8 = 12;
 }
 
 struct Entry<'a> {
@@ -129,6 +133,10 @@ impl Writer<'_> {
     fn writes(&mut self, writes: &WriteSet) -> fjall::Result<()> {
         for part in writes.parts() {
             self.add(tag::SITE, 0, part.space.name.as_bytes(), &[])?;
+            for write in part.load.iter() {
+                let (key, payload) = write?;
+                self.add(tag::PUT, 1, &key, payload.as_deref().unwrap_or_default())?;
+            }
             for (key, payload) in part.map.iter() {
                 let tag = if payload.is_some() { tag::PUT } else { tag::DELETE };
                 self.add(tag, u64::from(part.fresh), key, payload.unwrap_or_default())?;
@@ -161,6 +169,10 @@ impl Writer<'_> {
             for (key, _) in keys.iter() {
                 self.add(tag::LOCK_RUN, numbering, key, &[])?;
             }
+        }
+        for range in locks.ranges() {
+            let tag = if range.mode == LockMode::Shared { tag::RANGE_SHARED } else { tag::RANGE_EXCLUSIVE };
+            self.add(tag, range.space, &range.first, &range.last)?;
         }
         for (numbering, key, mode) in locks.single() {
             let tag = match mode {
@@ -339,8 +351,10 @@ impl<'a> Reader<'a> {
                 Ok(name) => self.site = Some(self.shared.space(name)?),
                 Err(_) => return Ok(None),
             },
-            (tag::PUT, Some(site)) => self.writes.set(site, key, Some(payload), number == 1, usize::MAX)?,
-            (tag::DELETE, Some(site)) => self.writes.set(site, key, None, number == 1, usize::MAX)?,
+            (tag::PUT, Some(site)) => {
+                self.writes.set(self.shared, site, key, Some(payload), number == 1, usize::MAX)?
+            }
+            (tag::DELETE, Some(site)) => self.writes.set(self.shared, site, key, None, number == 1, usize::MAX)?,
             (tag::SIZE, Some(site)) => match (u32::try_from(number), parse_delta(payload)) {
                 (Ok(fragment), Some(delta)) => self.writes.count(site, fragment, delta.rows, delta.bytes),
                 _ => return Ok(None),
@@ -353,6 +367,10 @@ impl<'a> Reader<'a> {
             (tag::LOCK_SHARED, _) => self.locks.restore(number, key, LockMode::Shared),
             (tag::LOCK_EXCLUSIVE, _) => self.locks.restore(number, key, LockMode::Exclusive),
             (tag::LOCK_RUN, _) => self.runs.entry(number).or_default().set(key, None),
+            (tag::RANGE_SHARED | tag::RANGE_EXCLUSIVE, _) => {
+                let mode = if tag == tag::RANGE_SHARED { LockMode::Shared } else { LockMode::Exclusive };
+                [key, payload].into_iter().for_each(|end| self.locks.restore_range(number, end, mode));
+            }
             (tag::END, _) => match payload.try_into() {
                 Ok(pieces) => self.end = Some((number, u32::from_le_bytes(pieces))),
                 Err(_) => return Ok(None),

@@ -4,13 +4,14 @@
 //! reads from, so it can outlive the transaction and move to another thread.
 
 use super::error::tree_error;
-use super::sorted::{Cursor, SortedMap};
+use super::load::Merge;
 use super::store::{Published, Space};
 use super::txn::Stored;
-use super::writes::MAX_KEY;
+use super::writes::{MAX_KEY, Part, unreadable};
 use atoll_model::Result;
 use fjall::{Readable, Slice};
 use std::cmp::Ordering;
+use std::iter::Peekable;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -19,22 +20,10 @@ pub struct Scan {
     space: Arc<Space>,
     base: fjall::Iter,
     reverse: bool,
-    own: Option<Own>,
+    own: Option<Peekable<Merge>>,
     /// A committed entry that was read ahead of the own writes before it.
     ahead: Option<(Slice, Slice)>,
     base_ended: bool,
-}
-
-/// The own writes in the range.
-struct Own {
-    cursor: Cursor,
-    next: Option<(Slice, Option<Slice>)>,
-}
-
-impl Own {
-    fn advance(&mut self, reverse: bool) {
-        self.next = if reverse { self.cursor.next_back() } else { self.cursor.next() };
-    }
 }
 
 /// Whether a range holds nothing for sure.
@@ -75,17 +64,13 @@ impl Scan {
     pub(crate) fn new(
         space: &Arc<Space>,
         snapshot: &Published,
-        own: Option<Arc<SortedMap>>,
+        own: Option<&Part>,
         lower: Bound<Slice>,
         upper: Bound<Slice>,
         reverse: bool,
     ) -> Scan {
         let empty = is_empty(&(lower.as_ref(), upper.as_ref()));
-        let own = own.map(|map| {
-            let mut own = Own { cursor: Cursor::new(map, bytes(&lower), bytes(&upper)), next: None };
-            own.advance(reverse);
-            own
-        });
+        let own = own.map(|own| own.load.range(own.map.clone(), bytes(&lower), bytes(&upper), reverse).peekable());
         let base = if empty {
             // The tree does not promise to take inverted bounds; this is a range that it does, and it is not read.
             snapshot.snapshot.range(&space.keyspace, Slice::new(b"")..=Slice::new(b""))
@@ -124,12 +109,12 @@ impl Scan {
                 None => None,
             };
             let own = self.own.as_mut()?;
-            let order = match (&committed, &own.next) {
+            let order = match (&committed, own.peek()) {
                 (None, None) => return None,
                 (Some(_), None) => Ordering::Less,
-                (None, Some(_)) => Ordering::Greater,
-                (Some((c, _)), Some((o, _))) if self.reverse => o.cmp(c),
-                (Some((c, _)), Some((o, _))) => c.cmp(o),
+                (None, Some(_)) | (_, Some(Err(_))) => Ordering::Greater,
+                (Some((c, _)), Some(Ok((o, _)))) if self.reverse => o.cmp(c),
+                (Some((c, _)), Some(Ok((o, _)))) => c.cmp(o),
             };
             if order == Ordering::Less {
                 return committed.map(|(k, v)| Ok((k, Stored::committed(v, &self.space)?)));
@@ -137,10 +122,10 @@ impl Scan {
             if order == Ordering::Greater {
                 self.ahead = committed;
             }
-            let taken = own.next.take();
-            own.advance(self.reverse);
-            if let Some((key, Some(payload))) = taken {
-                return Some(Ok((key, Stored::own(payload))));
+            match own.next()? {
+                Ok((key, Some(payload))) => return Some(Ok((key, Stored::own(payload)))),
+                Ok((_, None)) => {}
+                Err(error) => return Some(Err(unreadable(&self.space, &error))),
             }
         }
     }

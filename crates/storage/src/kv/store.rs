@@ -151,6 +151,8 @@ impl Shared {
 /// An open store. Dropping it is as good as [`Store::close`], except that nobody learns of an error.
 pub struct Store {
     shared: Arc<Shared>,
+    /// The timestamp of its first snapshot.
+    opened: u64,
     committer: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -196,6 +198,7 @@ impl Store {
         let prepared = record::load(&shared)?;
         shared.prepared.lock().extend(prepared.iter().map(|(name, one)| (name.clone(), Listed::of(one))));
         committer.resume(prepared);
+        let opened = committer.now();
         let thread = std::thread::Builder::new()
             .name("atoll-commit".into())
             .spawn({
@@ -203,7 +206,7 @@ impl Store {
                 move || committer.run(&shared)
             })
             .map_err(|e| Error::new(ErrorKind::Io, format!("starting the committer thread: {e}")))?;
-        Ok(Store { shared, committer: Mutex::new(Some(thread)) })
+        Ok(Store { shared, opened, committer: Mutex::new(Some(thread)) })
     }
 
     /// The key space of a site, created at the first use.
@@ -260,6 +263,12 @@ impl Store {
     /// Approximate size of a fragment's copy in a space.
     pub fn fragment_size(&self, space: &Space, fragment: u32) -> FragmentSize {
         self.shared.sizes.get(space.index, fragment)
+    }
+
+    /// A timestamp since which a fragment's copy is unchanged. A crash may have taken the record of its last change, so none is older than
+    /// this opening.
+    pub fn fragment_version(&self, space: &Space, fragment: u32) -> u64 {
+        self.fragment_size(space, fragment).modifications.max(self.opened)
     }
 
     /// Deletes every key with a prefix, in chunks, so that other commits go on in between, in the name of an epoch. Not undoable; a crash in

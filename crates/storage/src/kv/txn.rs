@@ -12,9 +12,8 @@ use super::prepared::check_name;
 use super::reads::ReadSet;
 use super::request::{Request, Task};
 use super::scan::{Scan, lower_bound, upper_bound};
-use super::sorted::SortedMap;
 use super::store::{Published, Shared, Space};
-use super::writes::WriteSet;
+use super::writes::{Part, WriteSet};
 use atoll_model::{Error, ErrorKind, Result};
 use fjall::{Readable, Slice};
 use parking_lot::{Mutex, MutexGuard};
@@ -77,11 +76,6 @@ impl Stored {
         Stored { bytes, start: 0 }
     }
 
-    /// What a transaction has itself made of a key: a payload, or nothing.
-    fn of_write(payload: Option<&[u8]>) -> Option<Stored> {
-        payload.map(|bytes| Stored::own(Slice::new(bytes)))
-    }
-
     /// What was put.
     pub fn payload(&self) -> &[u8] {
         &self.bytes[self.start..]
@@ -112,7 +106,7 @@ struct State {
 pub struct View {
     space: Arc<Space>,
     snapshot: Arc<Published>,
-    own: Option<Arc<SortedMap>>,
+    own: Option<Part>,
     reads: Option<Arc<Mutex<ReadSet>>>,
 }
 
@@ -122,8 +116,8 @@ impl View {
     /// # Errors
     /// `DataCorrupted`, `Io`.
     pub fn get(&self, key: &[u8]) -> Result<Option<Stored>> {
-        if let Some(own) = self.own.as_ref().and_then(|own| own.get(key)) {
-            return Ok(Stored::of_write(own));
+        if let Some(own) = self.own.as_ref().map_or(Ok(None), |own| own.get(key))? {
+            return Ok(own.map(Stored::own));
         }
         if let Some(reads) = &self.reads {
             reads.lock().key(&self.space, key);
@@ -152,7 +146,7 @@ impl View {
     pub fn scan(&self, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Scan {
         let (lower, upper) = (lower_bound(lower), upper_bound(upper));
         self.note_range(lower.clone(), upper.clone());
-        Scan::new(&self.space, &self.snapshot, self.own.clone(), lower, upper, reverse)
+        Scan::new(&self.space, &self.snapshot, self.own.as_ref(), lower, upper, reverse)
     }
 }
 
@@ -223,8 +217,8 @@ impl Txn {
     pub fn get(&self, space: &Space, key: &[u8]) -> Result<Option<Stored>> {
         let snapshot = {
             let state = self.state.lock();
-            if let Some(own) = state.writes.get(space, key) {
-                return Ok(Stored::of_write(own));
+            if let Some(own) = state.writes.get(space, key)? {
+                return Ok(own.map(Stored::own));
             }
             if let Some(reads) = &state.reads {
                 reads.lock().key(space, key);
@@ -241,8 +235,8 @@ impl Txn {
     pub fn latest(&self, space: &Space, key: &[u8]) -> Result<Option<Stored>> {
         {
             let state = self.state.lock();
-            if let Some(own) = state.writes.get(space, key) {
-                return Ok(Stored::of_write(own));
+            if let Some(own) = state.writes.get(space, key)? {
+                return Ok(own.map(Stored::own));
             }
             if let Some(reads) = &state.reads {
                 reads.lock().key(space, key);
@@ -282,7 +276,7 @@ impl Txn {
         View {
             space: space.clone(),
             snapshot: state.snapshot.clone(),
-            own: state.writes.of(space).filter(|w| !w.is_empty()).cloned(),
+            own: state.writes.of(space).cloned(),
             reads: state.reads.clone(),
         }
     }
@@ -291,7 +285,7 @@ impl Txn {
     /// lock that keeps all other writers away.
     pub fn newest_view(&self, space: &Arc<Space>) -> View {
         let snapshot = self.shared.published.load_full();
-        let own = self.state.lock().writes.of(space).filter(|w| !w.is_empty()).cloned();
+        let own = self.state.lock().writes.of(space).cloned();
         View { space: space.clone(), snapshot, own, reads: None }
     }
 
@@ -334,7 +328,11 @@ impl Txn {
     }
 
     fn check_locks(&self) -> Result<()> {
-        if self.locks.bytes() <= self.shared.options.transaction_bytes {
+        let (bytes, limit) = (self.locks.bytes(), self.shared.options.transaction_bytes);
+        if bytes > limit / 4 && self.state.lock().writes.has_load() {
+            self.locks.escalate();
+        }
+        if bytes <= limit {
             return Ok(());
         }
         Err(Error::new(ErrorKind::OutOfMemory, "transaction holds too many row locks")
@@ -342,8 +340,11 @@ impl Txn {
     }
 
     /// Whether this transaction itself has written a key.
-    pub fn wrote(&self, space: &Space, key: &[u8]) -> bool {
-        self.state.lock().writes.get(space, key).is_some()
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn wrote(&self, space: &Space, key: &[u8]) -> Result<bool> {
+        Ok(self.state.lock().writes.get(space, key)?.is_some())
     }
 
     /// Sets a key. The caller holds its lock, or knows that nobody else writes it.
@@ -355,7 +356,7 @@ impl Txn {
     }
 
     /// As [`Txn::put`], for a key of which the caller knows, under its lock, that no committed version exists. Large transactions of
-    /// such writes alone are committed in a cheaper way.
+    /// such writes are committed in a cheaper way, and need not fit into memory.
     ///
     /// # Errors
     /// As `put`.
@@ -384,7 +385,7 @@ impl Txn {
             return Err(finished());
         }
         let limit = self.shared.options.transaction_bytes.saturating_sub(self.locks.bytes());
-        Ok(Writer { state, space, limit })
+        Ok(Writer { state, shared: &self.shared, space, limit })
     }
 
     /// Whether it holds any lock now.
@@ -495,6 +496,7 @@ impl Txn {
 /// Writes at one site ([`Txn::writer`]); the transaction waits for its end with all else.
 pub struct Writer<'a> {
     state: MutexGuard<'a, State>,
+    shared: &'a Shared,
     space: &'a Arc<Space>,
     limit: usize,
 }
@@ -505,7 +507,7 @@ impl Writer<'_> {
     /// # Errors
     /// As there.
     pub fn put(&mut self, key: &[u8], payload: &[u8]) -> Result<()> {
-        self.state.writes.set(self.space, key, Some(payload), false, self.limit)
+        self.state.writes.set(self.shared, self.space, key, Some(payload), false, self.limit)
     }
 
     /// As [`Txn::put_new`].
@@ -513,7 +515,7 @@ impl Writer<'_> {
     /// # Errors
     /// As there.
     pub fn put_new(&mut self, key: &[u8], payload: &[u8]) -> Result<()> {
-        self.state.writes.set(self.space, key, Some(payload), true, self.limit)
+        self.state.writes.set(self.shared, self.space, key, Some(payload), true, self.limit)
     }
 
     /// As [`Txn::delete`].
@@ -521,7 +523,7 @@ impl Writer<'_> {
     /// # Errors
     /// As there.
     pub fn delete(&mut self, key: &[u8]) -> Result<()> {
-        self.state.writes.set(self.space, key, None, false, self.limit)
+        self.state.writes.set(self.shared, self.space, key, None, false, self.limit)
     }
 }
 

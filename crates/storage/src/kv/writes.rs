@@ -2,10 +2,15 @@
 //!
 //! Invariant: after `rollback_to(mark)` the set equals what it was at `savepoint() == mark`. An undo log is kept only while a
 //! savepoint exists, so transactions without one pay nothing for it.
+//!
+//! Once a transaction has written an eighth of the memory that it may take, its new keys go to a [`Load`]. That is spilled whenever it has a
+//! quarter, and its filters get another eighth. Changes of committed keys stay in memory: they have to be committed by one batch.
 
+use super::error::io_error;
+use super::load::Load;
 use super::sorted::{MAX_PAYLOAD, SortedMap};
 use super::stats::Deltas;
-use super::store::Space;
+use super::store::{Shared, Space};
 use atoll_model::{Error, ErrorKind, Result};
 use fjall::Slice;
 use std::sync::Arc;
@@ -27,16 +32,42 @@ impl Undo {
 
 struct Mark {
     undo: usize,
+    /// The marks of the parts' loads.
+    loads: Vec<usize>,
+    /// Bytes of memory that the set took, without its loads.
+    bytes: usize,
     deltas: Deltas,
 }
 
 /// The writes at one site.
+#[derive(Clone)]
 pub(crate) struct Part {
     pub(crate) space: Arc<Space>,
     /// Key to new payload; none for a delete.
     pub(crate) map: Arc<SortedMap>,
-    /// Every write put a key of which no committed version existed, so deleting the keys undoes them.
+    /// Every write of `map` put a key of which no committed version existed, so deleting the keys undoes them.
     pub(crate) fresh: bool,
+    /// Further new keys. Where `map` has one of them too, that counts.
+    pub(crate) load: Load,
+}
+
+impl Part {
+    fn is_empty(&self) -> bool {
+        self.map.is_empty() && self.load.is_empty()
+    }
+
+    /// What the transaction has done to a key: `None`: nothing; `Some(None)`: deleted it.
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Option<Slice>>> {
+        match self.map.get(key) {
+            Some(payload) => Ok(Some(payload.map(Slice::new))),
+            None => Ok(self.load.get(key).map_err(|error| unreadable(&self.space, &error))?.map(Some)),
+        }
+    }
+}
+
+/// The error of a spill that cannot be read.
+pub(crate) fn unreadable(space: &Space, error: &std::io::Error) -> Error {
+    io_error("reading a temporary file for", space.keyspace.path(), error)
 }
 
 /// The write set of a transaction.
@@ -51,12 +82,29 @@ pub(crate) struct WriteSet {
 
 impl WriteSet {
     pub(crate) fn is_empty(&self) -> bool {
-        self.parts.iter().all(|part| part.map.is_empty())
+        self.parts.iter().all(Part::is_empty)
     }
 
     /// Bytes of memory that it takes.
     pub(crate) fn bytes(&self) -> usize {
-        self.undo_bytes + self.parts.iter().map(|part| part.map.bytes()).sum::<usize>()
+        self.undo_bytes + self.sum(|part| part.map.bytes() + part.load.buffered() + part.load.indexed())
+    }
+
+    fn bytes_without_loads(&self) -> usize {
+        self.undo_bytes + self.sum(|part| part.map.bytes())
+    }
+
+    fn sum(&self, bytes: impl Fn(&Part) -> usize) -> usize {
+        self.parts.iter().map(bytes).sum()
+    }
+
+    /// Bytes that it has in temporary files.
+    pub(crate) fn spilled(&self) -> u64 {
+        self.parts.iter().map(|part| part.load.file_bytes()).sum()
+    }
+
+    pub(crate) fn has_load(&self) -> bool {
+        self.parts.iter().any(|part| !part.load.is_empty())
     }
 
     pub(crate) fn parts(&self) -> &[Part] {
@@ -67,22 +115,23 @@ impl WriteSet {
         &self.deltas
     }
 
-    /// The writes at one site, as of now: later writes do not show in what is returned.
-    pub(crate) fn of(&self, space: &Space) -> Option<&Arc<SortedMap>> {
-        self.parts.iter().find(|part| part.space.index == space.index).map(|part| &part.map)
+    /// The writes at one site, if there are any. Later writes do not show in a clone.
+    pub(crate) fn of(&self, space: &Space) -> Option<&Part> {
+        self.parts.iter().find(|part| part.space.index == space.index && !part.is_empty())
     }
 
-    /// What the transaction has done to a key: `None`: nothing; `Some(None)`: deleted it.
-    pub(crate) fn get(&self, space: &Space, key: &[u8]) -> Option<Option<&[u8]>> {
-        self.of(space)?.get(key)
+    /// As [`Part::get`].
+    pub(crate) fn get(&self, space: &Space, key: &[u8]) -> Result<Option<Option<Slice>>> {
+        self.of(space).map_or(Ok(None), |part| part.get(key))
     }
 
     /// Sets or deletes a key. `fresh`: no committed version of it exists.
     ///
     /// # Errors
-    /// `ProgramLimit` when key or payload is too long, `OutOfMemory` beyond `limit` bytes.
+    /// `ProgramLimit` when key or payload is too long, `OutOfMemory` beyond `limit` bytes; `DiskFull`, `Io`.
     pub(crate) fn set(
         &mut self,
+        shared: &Shared,
         space: &Arc<Space>,
         key: &[u8],
         payload: Option<&[u8]>,
@@ -90,21 +139,28 @@ impl WriteSet {
         limit: usize,
     ) -> Result<()> {
         check_lengths(key, payload)?;
+        let memory = shared.options.transaction_bytes;
         if self.bytes() + key.len() + payload.map_or(0, <[u8]>::len) > limit {
             return Err(Error::new(
                 ErrorKind::OutOfMemory,
-                format!("transaction exceeds the limit of {} MB of uncommitted changes", limit >> 20),
+                format!("transaction exceeds the limit of {} MB of uncommitted changes", memory >> 20),
             )
             .hint("Commit more often, or raise cache.transaction in the server's configuration."));
         }
         let at = match self.parts.iter().position(|part| part.space.index == space.index) {
             Some(at) => at,
             None => {
-                self.parts.push(Part { space: space.clone(), map: Arc::default(), fresh: true });
+                self.parts.push(Part { space: space.clone(), map: Arc::default(), fresh: true, load: Load::default() });
                 self.parts.len() - 1
             }
         };
+        // Counted from the last savepoint: each would cost the load a layer.
+        let is_large = self.bytes_without_loads() > self.marks.last().map_or(0, |mark| mark.bytes) + memory / 8;
         let part = &mut self.parts[at];
+        if let Some(payload) = payload.filter(|_| fresh && is_large && !part.map.contains(key)) {
+            part.load.put(key, payload);
+            return if self.sum(|part| part.load.buffered()) > memory / 4 { self.spill(shared) } else { Ok(()) };
+        }
         part.fresh &= fresh;
         if !self.marks.is_empty() {
             let before = part.map.get(key).map(|payload| payload.map(Slice::new));
@@ -117,6 +173,17 @@ impl WriteSet {
         Ok(())
     }
 
+    fn spill(&mut self, shared: &Shared) -> Result<()> {
+        let failed = |error| io_error("writing a temporary file in", &shared.dir, &error);
+        // What is kept free is for the journal.
+        let needed = shared.options.disk_reserve.saturating_add(self.bytes() as u64);
+        if fs4::available_space(&shared.dir).is_ok_and(|free| free < needed) {
+            return Err(failed(std::io::ErrorKind::StorageFull.into()));
+        }
+        let with_filters = self.sum(|part| part.load.indexed()) < shared.options.transaction_bytes / 8;
+        self.parts.iter_mut().try_for_each(|part| part.load.spill(&shared.dir, with_filters)).map_err(failed)
+    }
+
     /// Counts a change of a fragment's size.
     pub(crate) fn count(&mut self, space: &Space, fragment: u32, rows: i64, bytes: i64) {
         let delta = self.deltas.entry((space.index, fragment)).or_default();
@@ -126,8 +193,10 @@ impl WriteSet {
 
     /// Marks the present state.
     pub(crate) fn savepoint(&mut self) -> u64 {
-        if self.marks.last().is_none_or(|m| m.undo != self.undo.len()) {
-            self.marks.push(Mark { undo: self.undo.len(), deltas: self.deltas.clone() });
+        let loads: Vec<usize> = self.parts.iter_mut().map(|part| part.load.savepoint()).collect();
+        if self.marks.last().is_none_or(|m| m.undo != self.undo.len() || m.loads != loads) {
+            let bytes = self.bytes_without_loads();
+            self.marks.push(Mark { undo: self.undo.len(), loads, bytes, deltas: self.deltas.clone() });
         }
         self.marks.len() as u64 - 1
     }
@@ -136,7 +205,10 @@ impl WriteSet {
     pub(crate) fn rollback_to(&mut self, mark: u64) {
         let Some(position) = usize::try_from(mark).ok().filter(|m| *m < self.marks.len()) else { return };
         self.marks.truncate(position + 1);
-        let Mark { undo, deltas } = &self.marks[position];
+        let Mark { undo, loads, deltas, .. } = &self.marks[position];
+        for (at, part) in self.parts.iter_mut().enumerate() {
+            part.load.rollback_to(loads.get(at).copied().unwrap_or_default());
+        }
         self.deltas = deltas.clone();
         for entry in self.undo.drain(*undo..).rev() {
             self.undo_bytes -= entry.bytes();

@@ -82,7 +82,7 @@ impl TableCodec {
                 found.push(Locked { locked: false, row: None, changed: false });
                 continue;
             }
-            let changed = !txn.wrote(space, &key) && txn.changed(space, &key)?;
+            let changed = !txn.wrote(space, &key)? && txn.changed(space, &key)?;
             let row = txn.latest(space, &key)?.map(|stored| self.decode(stored.payload())).transpose()?;
             found.push(Locked { locked: true, row, changed });
         }
@@ -265,7 +265,7 @@ impl TableCodec {
             let (key, stored) = stored?;
             let row = self.decode(stored.payload())?;
             let entry = self.entry(index, fragment, &row, &key)?;
-            if entry.exclusive && txn.wrote(space, &entry.key) {
+            if entry.exclusive && txn.wrote(space, &entry.key)? {
                 let columns =
                     index.columns.iter().map(|(at, ty)| (self.table.columns[*at].name.as_str(), ty, &row[*at]));
                 return Err(Error::new(

@@ -3,6 +3,7 @@
 mod durability;
 mod epochs;
 mod isolation;
+mod loads;
 mod locking;
 mod model;
 mod prepared;

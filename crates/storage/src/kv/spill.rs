@@ -1,0 +1,135 @@
+//! A spill: sorted entries that a transaction has moved from memory into a temporary file.
+//!
+//! Invariants: it never changes, and its file has no name, so it goes with its last user and with a crash. What stays in memory is the
+//! first and last key of each block, and a Bloom filter: keys that are not there, as nearly all that a load asks for, cost no read.
+
+use super::sorted::SortedMap;
+use fjall::Slice;
+use std::fs::File;
+use std::io::{self, BufWriter, Write as _};
+use std::ops::{Bound, Range};
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Bytes from which a block is closed.
+const BLOCK: usize = 16 << 10;
+
+/// Keys that share a word of the filter: about one in a hundred others is taken for one of them.
+const KEYS_PER_WORD: usize = 5;
+
+/// Entries that are read together: each is the lengths of key and payload, then both.
+struct Block {
+    first: Slice,
+    last: Slice,
+    offset: u64,
+    length: usize,
+    checksum: u32,
+}
+
+/// The entries of a map that has no deletes.
+pub(crate) struct Spill {
+    file: File,
+    blocks: Vec<Block>,
+    /// Empty: there was no memory for one.
+    filter: Vec<u64>,
+}
+
+/// A key's word in a filter of so many, and its bits there.
+fn filter_bits(key: &[u8], words: usize) -> Option<(usize, u64)> {
+    let hash = xxh3_64(key);
+    let bits = (0..5).fold(0, |bits, nth| bits | 1 << (hash >> (6 * nth) & 63));
+    Some((((hash >> 32) as usize).checked_rem(words)?, bits))
+}
+
+impl Spill {
+    /// Writes a map into a file in this directory.
+    pub(crate) fn write(map: &SortedMap, dir: &Path, with_filter: bool) -> io::Result<Spill> {
+        let mut file = BufWriter::with_capacity(64 * BLOCK, tempfile::tempfile_in(dir)?);
+        let mut filter = vec![0; if with_filter { map.len().div_ceil(KEYS_PER_WORD) } else { 0 }];
+        let (mut blocks, mut bytes, mut offset) = (Vec::new(), Vec::new(), 0);
+        let mut entries = map.iter().peekable();
+        while let Some(&(first, _)) = entries.peek() {
+            let mut last = first;
+            bytes.clear();
+            while let Some((key, payload)) = entries.next_if(|_| bytes.len() < BLOCK) {
+                let payload = payload.unwrap_or_default();
+                bytes.extend_from_slice(&(key.len() as u16).to_le_bytes());
+                bytes.extend_from_slice(&(payload.len() as u32).to_le_bytes());
+                bytes.extend_from_slice(key);
+                bytes.extend_from_slice(payload);
+                if let Some((word, bits)) = filter_bits(key, filter.len()) {
+                    filter[word] |= bits;
+                }
+                last = key;
+            }
+            file.write_all(&bytes)?;
+            let (length, checksum) = (bytes.len(), crc32fast::hash(&bytes));
+            blocks.push(Block { first: Slice::new(first), last: Slice::new(last), offset, length, checksum });
+            offset += length as u64;
+        }
+        blocks.shrink_to_fit();
+        Ok(Spill { file: file.into_inner()?, blocks, filter })
+    }
+
+    /// Bytes of memory that it takes.
+    pub(crate) fn bytes(&self) -> usize {
+        let keys: usize = self.blocks.iter().map(|block| block.first.len() + block.last.len()).sum();
+        keys + size_of_val(&self.blocks[..]) + size_of_val(&self.filter[..])
+    }
+
+    /// Bytes of its file.
+    pub(crate) fn file_bytes(&self) -> u64 {
+        self.blocks.last().map_or(0, |last| last.offset + last.length as u64)
+    }
+
+    /// Its first and last key.
+    pub(crate) fn bounds(&self) -> Option<(&[u8], &[u8])> {
+        Some((&self.blocks.first()?.first, &self.blocks.last()?.last))
+    }
+
+    /// The payload of a key.
+    pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
+        if filter_bits(key, self.filter.len()).is_some_and(|(word, bits)| self.filter[word] & bits != bits) {
+            return Ok(None);
+        }
+        let Some(block) = self.blocks(Bound::Included(key), Bound::Included(key)).next() else { return Ok(None) };
+        Ok(entries(&self.read(block)?).find(|(other, _)| *other == key).map(|(_, payload)| Slice::new(payload)))
+    }
+
+    /// The blocks that may have keys of a range.
+    pub(crate) fn blocks(&self, lower: Bound<&[u8]>, upper: Bound<&[u8]>) -> Range<usize> {
+        let start = match lower {
+            Bound::Included(key) | Bound::Excluded(key) => self.blocks.partition_point(|block| *block.last < *key),
+            Bound::Unbounded => 0,
+        };
+        let end = match upper {
+            Bound::Included(key) | Bound::Excluded(key) => self.blocks.partition_point(|block| *block.first <= *key),
+            Bound::Unbounded => self.blocks.len(),
+        };
+        start..end
+    }
+
+    /// The bytes of a block, for [`entries`].
+    pub(crate) fn read(&self, block: usize) -> io::Result<Vec<u8>> {
+        let block = &self.blocks[block];
+        let mut bytes = vec![0; block.length];
+        self.file.read_exact_at(&mut bytes, block.offset)?;
+        if crc32fast::hash(&bytes) != block.checksum {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "a checksum does not match"));
+        }
+        Ok(bytes)
+    }
+}
+
+/// The keys and payloads of a block.
+pub(crate) fn entries(mut block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    std::iter::from_fn(move || {
+        let (key, rest) = block.split_first_chunk()?;
+        let (payload, rest) = rest.split_first_chunk()?;
+        let (key, rest) = rest.split_at_checked(u16::from_le_bytes(*key).into())?;
+        let (payload, rest) = rest.split_at_checked(u32::from_le_bytes(*payload) as usize)?;
+        block = rest;
+        Some((key, payload))
+    })
+}

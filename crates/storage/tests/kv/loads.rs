@@ -1,0 +1,118 @@
+//! Loads of many times the memory that a transaction may take.
+
+use super::{TestResult, WAIT, all, options, put};
+use atoll_model::{ErrorKind, Result};
+use atoll_storage::{LockMode, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
+use std::collections::BTreeMap;
+use std::ops::{Bound, Range};
+use std::path::Path;
+use std::sync::Arc;
+
+type Map = BTreeMap<Vec<u8>, Vec<u8>>;
+
+const ROWS: u32 = 100_000;
+
+fn open(dir: &Path) -> Result<(Store, Arc<Space>)> {
+    let store = Store::open(dir, StoreOptions { transaction_bytes: 1 << 20, ..options() })?;
+    store.space("main").map(|space| (store, space))
+}
+
+/// Distinct keys in no order.
+fn key(n: u32) -> Vec<u8> {
+    [&b"k"[..], &n.wrapping_mul(2_654_435_761).to_be_bytes()].concat()
+}
+
+/// Locks and puts keys as the layer of rows does.
+async fn load(txn: &Txn, space: &Arc<Space>, numbers: Range<u32>) -> Result<Map> {
+    let mut loaded = Map::new();
+    for some in numbers.collect::<Vec<_>>().chunks(500) {
+        let batch: Map = some.iter().map(|n| (key(*n), n.to_le_bytes().repeat(20))).collect();
+        assert!(txn.lock_run(1, &batch.keys().map(Vec::as_slice).collect::<Vec<_>>(), WAIT).await?);
+        batch.iter().try_for_each(|(key, payload)| txn.put_new(space, key, payload))?;
+        loaded.extend(batch);
+    }
+    Ok(loaded)
+}
+
+fn assert_holds(txn: &Txn, space: &Arc<Space>, expected: &Map) -> Result<()> {
+    assert!(all(txn, space, false).into_iter().eq(expected.clone()));
+    assert!(all(txn, space, true).into_iter().rev().eq(expected.clone()));
+    for key in (0..2 * ROWS).step_by(97).map(key) {
+        assert_eq!(txn.get(space, &key)?.map(|found| found.payload().to_vec()).as_ref(), expected.get(&key));
+    }
+    let (lower, upper) = (key(70_000).min(key(80_000)), key(70_000).max(key(80_000)));
+    let bounds = (Bound::Excluded(&lower[..]), Bound::Included(&upper[..]));
+    assert_eq!(txn.scan(space, bounds.0, bounds.1, false).count(), expected.range::<[u8], _>(bounds).count());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_load_is_read_changed_undone_and_committed() -> TestResult {
+    for prepares in [false, true] {
+        let dir = tempfile::tempdir()?;
+        let (mut store, mut space) = open(dir.path())?;
+        put(&store, &space, b"old", 1).await?;
+        let txn = store.begin(TxnOptions::default());
+        txn.delete(&space, b"old")?;
+        let mut expected = load(&txn, &space, 0..ROWS).await?;
+        txn.put(&space, &key(50_000), b"changed")?;
+        expected.insert(key(50_000), b"changed".to_vec());
+        txn.delete(&space, &key(50_001))?;
+        expected.remove(&key(50_001));
+        txn.put_new(&space, b"old", b"again")?;
+        expected.insert(b"old".to_vec(), b"again".to_vec());
+        let mark = txn.savepoint();
+        txn.delete(&space, &key(50_002))?;
+        load(&txn, &space, ROWS..ROWS + 30_000).await?;
+        txn.rollback_to(mark);
+        assert_holds(&txn, &space, &expected)?;
+        assert_eq!(all(&store.begin(TxnOptions::default()), &space, false).len(), 1);
+        if prepares {
+            txn.prepare("load").await?
+        } else {
+            txn.commit().await.map(drop)?
+        }
+        drop((txn, space, store));
+        (store, space) = open(dir.path())?;
+        let other = store.begin(TxnOptions::default());
+        assert_eq!(other.lock(1, &key(ROWS - 1), LockMode::Shared, LockWait::Never).await?, !prepares);
+        assert_eq!(store.finish("load", true, 0).await?, prepares);
+        assert!(other.lock(1, &key(ROWS - 1), LockMode::Shared, LockWait::Never).await?);
+        assert_holds(&store.begin(TxnOptions::default()), &space, &expected)?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn escalated_locks_keep_others_out_and_take_nothing_from_them() -> TestResult {
+    use LockMode::{Exclusive, Shared};
+    let dir = tempfile::tempdir()?;
+    let (store, space) = open(dir.path())?;
+    let (loader, other) = (store.begin(TxnOptions::default()), store.begin(TxnOptions::default()));
+    let (theirs, loaded) = (key(ROWS + 1), key(ROWS - 1));
+    assert!(other.lock(1, &theirs, Exclusive, WAIT).await?);
+    load(&loader, &space, 0..ROWS).await?;
+    assert!(store.locked_keys() < ROWS as usize / 2);
+
+    assert!(!other.lock(1, &loaded, Shared, LockWait::Never).await?);
+    assert!(!other.lock_run(1, &[&loaded], LockWait::Never).await?);
+    assert!(other.lock(1, b"outside", Exclusive, LockWait::Never).await?);
+    assert!(other.lock(1, &theirs, Exclusive, LockWait::Never).await?);
+    assert!(!loader.lock(1, &theirs, Shared, LockWait::Never).await?);
+    assert!(!loader.lock_run(1, &[&theirs], LockWait::Never).await?);
+
+    assert!(loader.lock(2, b"parent", Shared, WAIT).await?);
+    assert!(other.lock(2, b"parent", Shared, LockWait::Never).await?);
+    assert!(!other.lock(2, b"parent", Exclusive, LockWait::Never).await?);
+
+    let closes_the_cycle = async {
+        let outcome = loader.lock(1, &theirs, Exclusive, WAIT).await;
+        loader.rollback();
+        outcome
+    };
+    let (waited, closed) = tokio::join!(biased; other.lock(1, &loaded, Exclusive, WAIT), closes_the_cycle);
+    assert_eq!((waited?, closed.map_err(|error| error.kind())), (true, Err(ErrorKind::Deadlock)));
+    other.rollback();
+    assert_eq!(store.locked_keys(), 0);
+    Ok(())
+}
