@@ -1,5 +1,8 @@
 -- What people do comes as events, and is worked on in their order.
-CREATE TOPIC events (kind text NOT NULL, user_id varchar(255) NOT NULL, post_id uuid, content text) WITH (retention = '7 days');
+-- `atoll up --site bus=kafka://localhost:9092` has them at Kafka.
+CREATE SITE bus;
+CREATE TOPIC events (kind text NOT NULL, user_id varchar(255) NOT NULL, post_id uuid, content text)
+    WITH (retention = '7 days') TABLESPACE bus;
 
 -- Three shards. `atoll up --site shard0=postgres://…` has one at a database server.
 CREATE SITE shard0;

@@ -2,8 +2,11 @@
 //!
 //! Invariant: nothing here decides anything that the port's contract leaves open; an adapter translates.
 
+mod kafka;
 mod nearby;
 pub mod objects;
+mod redis;
+pub mod services;
 pub mod site;
 pub mod tls;
 pub mod transport;

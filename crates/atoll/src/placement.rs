@@ -49,7 +49,9 @@ pub enum SiteError {
     #[error("--site {0} is given twice")]
     Twice(String),
     /// Of no engine.
-    #[error("--site {0}: its URL has to begin with postgres://, postgresql://, mysql:// or mariadb://")]
+    #[error(
+        "--site {0}: its URL has to begin with postgres://, postgresql://, mysql://, mariadb://, kafka://, kafkas://, redis:// or rediss://"
+    )]
     Engine(String),
 }
 
@@ -130,6 +132,8 @@ fn engine(url: &str) -> Option<&'static str> {
     match url.split_once("://")?.0 {
         "postgres" | "postgresql" => Some("postgres"),
         "mysql" | "mariadb" => Some("mysql"),
+        "kafka" | "kafkas" => Some("kafka"),
+        "redis" | "rediss" => Some("redis"),
         _ => None,
     }
 }

@@ -2,19 +2,17 @@
 
 use nix::sys::stat::Mode;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use atoll_adapters::objects::files::Files;
-use atoll_adapters::objects::s3::S3;
+use atoll_adapters::services::Clients;
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::transport::grpc::PeerTls;
 use atoll_front::{FrontConfig, FrontHandle, Limits, Process, Tls};
 use atoll_model::{Catalog, Error, NodeId, Site as SiteDefinition, Table};
 use atoll_node::{Environment, Node};
 use atoll_ports::cluster::Cluster;
-use atoll_ports::objects::{ObjectStore, ObjectStores};
 use atoll_ports::site::{ParticipantId, Site};
 use atoll_query::{EngineOptions, SqlEngine, Workspace, WorkspaceOptions};
 use atoll_storage::{Store, StoreOptions};
@@ -105,18 +103,6 @@ impl Environment for Sites {
     }
 }
 
-/// Opens the places where blobs have their bytes: files in this directory, or an object store.
-struct Objects(PathBuf);
-
-impl ObjectStores for Objects {
-    fn open(&self, site: Option<&SiteDefinition>) -> atoll_model::Result<Arc<dyn ObjectStore>> {
-        Ok(match site {
-            Some(site) => Arc::new(S3::open(site)?),
-            None => Arc::new(Files::new(&self.0)),
-        })
-    }
-}
-
 /// What `/status` says of sites.
 pub fn sites(catalog: &Catalog) -> Vec<serde_json::Value> {
     let shown = |site: &Arc<SiteDefinition>| {
@@ -130,7 +116,7 @@ pub fn sites(catalog: &Catalog) -> Vec<serde_json::Value> {
             "fragments": fragments.filter(|f| f.replicas.contains(&site.id)).count(),
         })
     };
-    catalog.sites.values().map(shown).collect()
+    catalog.sites.values().chain(catalog.services.values()).map(shown).collect()
 }
 
 struct Status(Arc<Node>);
@@ -210,8 +196,8 @@ pub fn sql_engine(node: Arc<dyn Cluster>, workspace: Workspace, config: &ServeCo
         plans: config.cache.plans,
         answers: config.cache.answers.0,
     };
-    let objects = Objects(config.data.join("blobs"));
-    let engine = SqlEngine::with_blobs(node, workspace, options, Some(Arc::new(objects)));
+    let services = Clients::new(config.data.join("blobs"));
+    let engine = SqlEngine::with_services(node, workspace, options, Some(Arc::new(services)));
     engine.begin();
     engine
 }

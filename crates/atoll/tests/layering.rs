@@ -55,6 +55,8 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("rustls", &["atoll-adapters", "atoll-front", "atoll"]),
     ("metrics-exporter-prometheus", &["atoll-front", "atoll"]),
     ("deadpool", &["atoll-adapters", "atoll"]),
+    ("rdkafka", &["atoll-adapters", "atoll"]),
+    ("redis", &["atoll-adapters", "atoll"]),
     ("mysql_async", &["atoll-adapters", "atoll"]),
     ("tokio-postgres", &["atoll-adapters", "atoll"]),
     // openraft has its options from it.

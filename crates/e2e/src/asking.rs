@@ -2,6 +2,7 @@
 
 use crate::server::Server;
 use crate::wire::{Client, Error};
+use std::time::{Duration, Instant};
 
 /// A connection.
 ///
@@ -39,5 +40,24 @@ pub fn refused(client: &mut Client, sql: &str) -> (String, String) {
     match client.query(sql) {
         Err(Error::Sql { sqlstate, message }) => (sqlstate, message),
         other => panic!("{sql}: {other:?}"),
+    }
+}
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Asks until a query gives this.
+///
+/// # Panics
+/// When it does not within a minute.
+#[track_caller]
+pub fn becomes(client: &mut Client, query: &str, expected: &[&str]) {
+    let began = Instant::now();
+    loop {
+        let found = rows(client, query);
+        if found == expected {
+            return;
+        }
+        assert!(began.elapsed() < PATIENCE, "{query}: {found:?}, not {expected:?}");
+        std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -18,6 +18,7 @@ pub mod network;
 pub mod objects;
 pub mod pgbouncer;
 pub mod proxy;
+pub mod redis;
 pub mod rng;
 pub mod server;
 pub mod slt;

@@ -475,6 +475,18 @@ impl Atoll {
     pub fn http_address(&self) -> SocketAddr {
         self.http
     }
+
+    /// The value of one series of its metrics; 0, if there is none yet.
+    ///
+    /// # Panics
+    /// When it does not answer.
+    pub fn metric(&self, series: &str) -> f64 {
+        let answer = crate::http::request(self.http_address(), &["GET /metrics"], b"").expect("the server answers");
+        String::from_utf8_lossy(&answer.body)
+            .lines()
+            .find_map(|line| line.strip_prefix(series)?.trim().parse().ok())
+            .unwrap_or(0.0)
+    }
 }
 
 impl Drop for Atoll {

@@ -553,6 +553,11 @@ pub trait Transaction: Send + Sync {
         false
     }
 
+    /// Takes what was written to a topic at a broker, which is no [write](Transaction::has_writes): whoever commits has to send it first.
+    fn take_outgoing(&self) -> Option<(Arc<Table>, Vec<Row>)> {
+        None
+    }
+
     /// Commits.
     ///
     /// # Errors

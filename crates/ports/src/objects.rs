@@ -1,11 +1,10 @@
 //! Objects: bytes under a name, written once and never changed, as files of this process or at an object store.
 
 use async_trait::async_trait;
-use atoll_model::{Result, Site};
+use atoll_model::Result;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use std::ops::Range;
-use std::sync::Arc;
 
 /// An object's bytes, in pieces.
 pub type ObjectBytes = BoxStream<'static, Result<Bytes>>;
@@ -42,13 +41,4 @@ pub struct ObjectEntry {
     pub name: String,
     /// When it was written: microseconds since 1970.
     pub written: i64,
-}
-
-/// Finds object stores.
-pub trait ObjectStores: Send + Sync {
-    /// That of a site; `None`: the files of this process.
-    ///
-    /// # Errors
-    /// `InvalidParameterValue` for options that cannot be.
-    fn open(&self, site: Option<&Site>) -> Result<Arc<dyn ObjectStore>>;
 }

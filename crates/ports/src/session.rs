@@ -40,7 +40,7 @@ pub trait Database: Send + Sync {
     /// Where the bytes of a blob are, or may go.
     ///
     /// # Errors
-    /// Those of [`ObjectStores::open`](crate::objects::ObjectStores::open).
+    /// Those of [`Services::objects`](crate::services::Services::objects).
     fn objects(&self, _of: Objects<'_>) -> Result<Arc<dyn ObjectStore>> {
         Err(Error::unsupported("blobs are not supported"))
     }

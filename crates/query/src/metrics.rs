@@ -1,4 +1,4 @@
-//! What the engine counts: statements by the number of fragments that they read or wrote.
+//! What the engine counts: statements by the number of fragments that they read or wrote, and runs of small plans.
 
 use ::metrics::{Counter, counter, describe_counter};
 use std::sync::OnceLock;
@@ -19,4 +19,15 @@ pub(crate) fn statement_over(fragments: usize) {
     if let Some(class) = CLASSES.iter().position(|(end, _)| fragments <= *end) {
         counters[class].increment(1);
     }
+}
+
+/// Counts a run of a small plan.
+pub(crate) fn small_plan(answered: bool) {
+    const NAME: &str = "atoll_small_plans_total";
+    static COUNTERS: OnceLock<[Counter; 2]> = OnceLock::new();
+    let counters = COUNTERS.get_or_init(|| {
+        describe_counter!(NAME, "Queries that have begun without the planner, by whether they came to their end so");
+        ["gave_up", "answered"].map(|outcome| counter!(NAME, "outcome" => outcome))
+    });
+    counters[usize::from(answered)].increment(1);
 }

@@ -88,11 +88,11 @@ pub(crate) fn under_name(relation: &str, schema: &Schema) -> Result<DFSchema> {
 ///
 /// # Errors
 /// `Internal` when a value is not of its column's type.
-pub(crate) fn to_batch(schema: &SchemaRef, types: &[SqlType], rows: &[Row]) -> Result<RecordBatch> {
+pub(crate) fn to_batch(schema: &SchemaRef, types: &[SqlType], rows: &[impl AsRef<[Value]>]) -> Result<RecordBatch> {
     let columns = types
         .iter()
         .enumerate()
-        .map(|(at, ty)| build(ty, rows.len(), rows.iter().map(|r| &r[at])))
+        .map(|(at, ty)| build(ty, rows.len(), rows.iter().map(|r| &r.as_ref()[at])))
         .collect::<Result<Vec<_>>>()?;
     let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
     RecordBatch::try_new_with_options(schema.clone(), columns, &options)

@@ -336,7 +336,7 @@ impl Branch for EmbeddedBranch {
     async fn version(&self, at: &Replica) -> Result<Option<u64>> {
         // After the snapshot, as the size's documentation asks.
         let space = self.engine.space(at.site)?;
-        let version = self.engine.store.fragment_size(&space, at.fragment.0).modifications;
+        let version = self.engine.store.fragment_version(&space, at.fragment.0);
         Ok((version <= self.txn.snapshot()).then_some(version))
     }
 

@@ -10,7 +10,6 @@
 //! | `select` | queries as SELECT statements |
 //! | `clock`, `statistics` | what servers do not tell, or not at once |
 
-use crate::objects::s3::S3;
 use crate::tls;
 use atoll_model::{Error, Result, Site as Definition, SiteEngine};
 use atoll_ports::site::{ParticipantId, Site};
@@ -45,7 +44,7 @@ pub fn open(engine: &Arc<embedded::EmbeddedEngine>, site: &Definition) -> Result
     match site.engine {
         SiteEngine::Embedded => engine.site(site.id),
         SiteEngine::Postgres | SiteEngine::Mysql => open_database(site, None),
-        SiteEngine::S3 => Err(no_tables()),
+        SiteEngine::S3 | SiteEngine::Kafka | SiteEngine::Redis => Err(no_tables()),
     }
 }
 
@@ -54,9 +53,6 @@ pub fn open(engine: &Arc<embedded::EmbeddedEngine>, site: &Definition) -> Result
 /// # Errors
 /// `InvalidParameterValue`: what is wrong with which.
 pub fn examine(site: &Definition) -> Result<()> {
-    if site.engine == SiteEngine::S3 {
-        return S3::open(site).map(drop);
-    }
     let Some(url) = site.options.get("url") else { return Ok(()) };
     let encryption = tls::Options::take(url).and_then(|(options, _)| options.client_config());
     encryption.map(|_| ()).map_err(|why| limits::invalid(format!("site option \"url\": {why}")))
@@ -72,11 +68,11 @@ pub fn open_database(site: &Definition, owner: Option<Owner>) -> Result<Arc<dyn 
         SiteEngine::Postgres => Ok(postgres::PostgresSite::open(site, participant, owner)?),
         SiteEngine::Mysql => Ok(mysql::MysqlSite::open(site, participant, owner)?),
         SiteEngine::Embedded => Err(Error::internal("an embedded site is no database")),
-        SiteEngine::S3 => Err(no_tables()),
+        SiteEngine::S3 | SiteEngine::Kafka | SiteEngine::Redis => Err(no_tables()),
     }
 }
 
 /// It is none of the catalog's sites that are opened.
 fn no_tables() -> Error {
-    Error::internal("an object store has no tables")
+    Error::internal("a service has no tables")
 }

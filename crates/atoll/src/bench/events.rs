@@ -78,7 +78,8 @@ pub async fn run([atoll, postgres]: [&Server; 2], rounds: u32) -> Result<Table, 
     Ok(table)
 }
 
-async fn number(client: &mut Client, query: &str) -> Result<u64, BenchError> {
+/// The one number that a query gives.
+pub async fn number(client: &mut Client, query: &str) -> Result<u64, BenchError> {
     let found = client.query(query).await?;
     let text = found.rows.first().and_then(|row| row.get(0)).unwrap_or_default().into_owned();
     text.parse().map_err(|_| BenchError::Wrong(format!("{query} gives {text:?}")))

@@ -4,9 +4,12 @@
 //! compared, so that a slow moment of the machine meets both.
 
 mod copy;
+mod endpoints;
 mod events;
 mod everyday;
 mod halves;
+mod http;
+mod kafka;
 mod nodes;
 mod pgbench;
 mod report;
@@ -64,6 +67,10 @@ enum What {
     Copy,
     /// A consumer of events, beside one that is written by hand
     Events,
+    /// A consumer from Kafka into PostgreSQL, beside one that is written by hand
+    Kafka,
+    /// Endpoints, beside POST /query and a program in front of PostgreSQL
+    Endpoints,
     /// The 22 queries of TPC-H
     Tpch,
     /// Atoll over two PostgreSQL servers, beside one of them alone and beside postgres_fdw over both
@@ -136,7 +143,7 @@ async fn measure(args: &BenchArgs) -> Result<bool, BenchError> {
     let pgbench = pgbench::Options { bin: &bin, scale: args.pgbench_scale, seconds: args.seconds, rounds: args.rounds };
     // A benchmark that fails does not take the others' figures with it.
     let mut all_well = true;
-    for what in [What::Pgbench, What::Everyday, What::Copy, What::Events, What::Tpch, What::Sites, What::Nodes] {
+    for what in What::value_variants().iter().copied().filter(|what| *what != What::All) {
         if args.what != what && args.what != What::All {
             continue;
         }
@@ -145,6 +152,8 @@ async fn measure(args: &BenchArgs) -> Result<bool, BenchError> {
             What::Everyday => everyday::run(both, &pgbench).await.map(|table| vec![table]),
             What::Copy => copy::run(both, "", args.copy_scale, args.rounds).await.map(|table| vec![table]),
             What::Events => events::run(both, args.rounds).await.map(|table| vec![table]),
+            What::Kafka => kafka::run(&pgbench).await.map(|table| vec![table]),
+            What::Endpoints => endpoints::run(both, &pgbench).await.map(|table| vec![table]),
             What::Sites => sites::run(&pgbench, args.copy_scale).await,
             What::Nodes => nodes::run(&atoll, &pgbench).await.map(Vec::from),
             _ => tpch::run(both, args.tpch_scale, args.rounds).await.map(|table| vec![table]),

@@ -26,6 +26,8 @@ pub struct Server {
     pub target: Target,
     /// Its port on this machine, for programs that are started against it.
     pub port: u16,
+    /// The same for HTTP; 0: there is none.
+    pub http_port: u16,
     child: Option<Child>,
     _data: Option<TempDir>,
 }
@@ -67,15 +69,17 @@ impl Server {
     /// Starts this very program as a server with default settings.
     pub async fn atoll() -> Result<Self, ServerError> {
         let data = tempfile::Builder::new().prefix("atoll-bench-").tempdir()?;
-        let port = free_port()?;
+        let (port, http_port) = (free_port()?, free_port()?);
         let child = Command::new(std::env::current_exe()?)
             .arg("serve")
             .args(["--data".as_ref(), data.path().join("data").as_os_str()])
-            .args(["--sql-addr", &format!("127.0.0.1:{port}"), "--http-addr", "127.0.0.1:0"])
+            .args(["--sql-addr", &format!("127.0.0.1:{port}"), "--http-addr", &format!("127.0.0.1:{http_port}")])
             .args(["--log-level", "warn"])
             .stdin(Stdio::null())
             .spawn()?;
-        Self::ready("Atoll", port, child, data, "atoll").await
+        let mut server = Self::ready("Atoll", port, child, data, "atoll").await?;
+        server.http_port = http_port;
+        Ok(server)
     }
 
     /// Starts a fresh PostgreSQL with default settings but these.
@@ -115,7 +119,7 @@ impl Server {
 
     /// One that somebody else has started, and stops.
     pub fn running(name: &'static str, target: Target, port: u16) -> Self {
-        Self { name, target, port, child: None, _data: None }
+        Self { name, target, port, http_port: 0, child: None, _data: None }
     }
 
     async fn ready(
@@ -127,7 +131,7 @@ impl Server {
     ) -> Result<Self, ServerError> {
         let target = Target::parse(&format!("postgres://atoll@127.0.0.1:{port}/{database}"))?;
         // From here on, dropping it stops the process.
-        let server = Self { name, target, port, child: Some(child), _data: Some(data) };
+        let server = Self { name, target, port, http_port: 0, child: Some(child), _data: Some(data) };
         let began = Instant::now();
         loop {
             match server.target.connect().await {
@@ -153,9 +157,14 @@ impl Server {
         self.target.database()
     }
 
+    /// Its process, if it was started here.
+    pub fn process(&self) -> Option<u32> {
+        self.child.as_ref().map(Child::id)
+    }
+
     /// The memory that its processes hold, in bytes, as far as `/proc` tells.
     pub fn memory(&self) -> Option<u64> {
-        let pid = self.child.as_ref()?.id();
+        let pid = self.process()?;
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
         let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:"))?;
         line.split_ascii_whitespace().next()?.parse::<u64>().ok().map(|kib| kib << 10)
@@ -179,6 +188,17 @@ impl Drop for Server {
         let _ = child.kill();
         let _ = child.wait();
     }
+}
+
+/// The processor time that a process has used; NaN where `/proc` does not tell.
+pub fn processor_seconds(process: Option<u32>) -> f64 {
+    let used = || {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", process?)).ok()?;
+        // Behind its name: in user and in kernel mode, in hundredths of a second.
+        let ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
+        ticks.map(|ticks| ticks.parse::<f64>().ok()).sum::<Option<f64>>()
+    };
+    used().map_or(f64::NAN, |ticks| ticks / 100.0)
 }
 
 /// The directory of PostgreSQL's programs.

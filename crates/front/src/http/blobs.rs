@@ -68,8 +68,8 @@ pub(super) async fn add(
     check_origin(request.headers())?;
     let media_type = media_type(request.headers())?;
     let _place = PLACES.acquire().await.map_err(|_| Error::internal("blobs are not taken any more"))?;
-    let site = database.catalog().object_store.clone();
-    let store = database.objects(Objects::At(site.as_deref()))?;
+    let site = database.catalog().object_store().cloned();
+    let store = database.objects(Objects::At(site.as_ref()))?;
     let object = random_name()?;
     let (pieces, digest) = digested(request.into_body().into_data_stream());
     store.write(&object, pieces).await?;
@@ -78,7 +78,7 @@ pub(super) async fn add(
     let startup = queries.startup(user, Some(BOOTSTRAP_ROLE.to_owned()));
     // In a task of its own: a client that goes away leaves neither half.
     let written = tokio::spawn(async move {
-        let written = write(&*database, startup, &blob, site.as_deref()).await;
+        let written = write(&*database, startup, &blob, site.as_ref()).await;
         // Of an error's outcome nobody may know; then the sweeper finds out.
         let unknown = written.as_ref().is_err_and(|error| error.outcome() == Outcome::Indeterminate);
         if !matches!(written, Ok(None)) && !unknown {

@@ -165,7 +165,10 @@ impl Session for RoamingSession {
 
     async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
         if self.runs_at_once(prepared) {
-            return self.here()?.execute(prepared, params).await;
+            let execution = self.here()?.execute(prepared, params).await?;
+            // A query may turn out to be larger than it was the last time.
+            let has_grown = matches!(execution, Execution::Batches { .. }) && !self.runs_at_once(prepared);
+            return Ok(if has_grown { self.workers.execution(execution) } else { execution });
         }
         let prepared = prepared.clone();
         let execution = self.there(move |session| Box::pin(async move { session.execute(&prepared, params).await }));

@@ -39,6 +39,7 @@ impl Catalog {
         let mut next = self.clone();
         next.change(command)?;
         next.check_copies_complete(self)?;
+        next.check_topics_at_brokers(self)?;
         next.forget_comments();
         next.forget_access();
         next.format = next.written_format();
@@ -80,7 +81,9 @@ impl Catalog {
                 self.create_endpoint(definition, depends_on, *replace)
             }
             CatalogCommand::DropEndpoint { name } => self.drop_endpoint(name),
-            CatalogCommand::CreateTopic { table, retention } => self.create_topic(table, *retention),
+            CatalogCommand::CreateTopic { table, retention, broker } => {
+                self.create_topic(table, *retention, broker.as_deref())
+            }
             CatalogCommand::CreateMaterialized { table, query, depends_on, refresh, as_of } => {
                 self.create_materialized(table, query, depends_on, *refresh, *as_of)
             }
@@ -113,27 +116,26 @@ impl Catalog {
 
     fn create_site(&mut self, name: &str, engine: SiteEngine, options: &BTreeMap<String, String>) -> Result<()> {
         names::check(name)?;
-        if self.site(name).is_some() || self.object_store.as_ref().is_some_and(|site| site.name == name) {
+        if self.site(name).is_some() || self.services.contains_key(name) {
             return Err(Error::new(ErrorKind::DuplicateObject, format!("site \"{name}\" already exists")));
         }
-        limits::check("sites", self.sites.len(), limits::SITES)?;
+        limits::check("sites", self.sites.len() + self.services.len(), limits::SITES)?;
         check_options(engine, options)?;
         let site = Arc::new(Site { id: SiteId(self.fresh_id()?), name: name.into(), engine, options: options.clone() });
-        if engine != SiteEngine::S3 {
+        let Some(kept) = engine.keeps() else {
             self.sites.insert(site.id, site);
             return Ok(());
-        }
-        if let Some(other) = &self.object_store {
-            return Err(Error::unsupported("a second site for blobs is not supported")
+        };
+        if let Some(other) = self.service_of(engine).filter(|_| engine != SiteEngine::Kafka) {
+            return Err(Error::unsupported(format!("a second site for {kept} is not supported"))
                 .detail(format!("There is \"{}\".", other.name)));
         }
-        self.object_store = Some(site);
+        self.services.insert(name.into(), site);
         Ok(())
     }
 
     fn alter_site(&mut self, name: &str, changes: &[OptionChange]) -> Result<()> {
-        let keeps_blobs = self.object_store.as_mut().filter(|site| site.name == name);
-        let site = match keeps_blobs {
+        let site = match self.services.get_mut(name) {
             Some(site) => site,
             None => {
                 let id = self.site_named(name)?;
@@ -181,8 +183,8 @@ impl Catalog {
     }
 
     fn drop_site(&mut self, name: &str) -> Result<()> {
-        if self.object_store.take_if(|site| site.name == name).is_some() {
-            return Ok(());
+        if self.services.remove(name).is_some() {
+            return self.check_no_topics_at(name);
         }
         let id = self.site_named(name)?;
         let users: Vec<String> = self
@@ -375,22 +377,31 @@ fn check_options(engine: SiteEngine, options: &BTreeMap<String, String>) -> Resu
             }
         }
         SiteEngine::S3 => {
-            const KNOWN: [&str; 5] = ["url", "access_key", "secret_key", "prefix", "region"];
-            if let Some(option) = options.keys().find(|option| !KNOWN.contains(&option.as_str())) {
-                return Err(Error::new(
-                    ErrorKind::InvalidParameterValue,
-                    format!("unrecognized site option \"{option}\""),
-                )
-                .detail(format!("Sites of the engine s3 take the options {}.", KNOWN.join(", "))));
-            }
-            if let Some(option) = KNOWN[..4].iter().find(|option| !options.contains_key(**option)) {
-                return Err(Error::new(
-                    ErrorKind::InvalidParameterValue,
-                    format!("a site of the engine s3 needs the option \"{option}\""),
-                )
-                .hint("OPTIONS (url 'https://host/bucket', access_key '…', secret_key '…')"));
-            }
+            let example = "url 'https://host/bucket', access_key '…', secret_key '…'";
+            check_names(engine, options, &["url", "access_key", "secret_key", "prefix"], &["region"], example)?;
         }
+        SiteEngine::Kafka => check_names(engine, options, &["url"], &[], "url 'kafka://host:9092'")?,
+        SiteEngine::Redis => check_names(engine, options, &["url", "prefix"], &[], "url 'redis://host:6379'")?,
     }
     Ok(())
+}
+
+fn check_names(
+    engine: SiteEngine,
+    options: &BTreeMap<String, String>,
+    needed: &[&str],
+    optional: &[&str],
+    example: &str,
+) -> Result<()> {
+    let invalid = |message| Error::new(ErrorKind::InvalidParameterValue, message);
+    let (engine, known) = (engine.name(), [needed, optional].concat());
+    if let Some(option) = options.keys().find(|option| !known.contains(&option.as_str())) {
+        return Err(invalid(format!("unrecognized site option \"{option}\""))
+            .detail(format!("Sites of the engine {engine} take the options {}.", known.join(", "))));
+    }
+    match needed.iter().find(|option| !options.contains_key(**option)) {
+        Some(option) => Err(invalid(format!("a site of the engine {engine} needs the option \"{option}\""))
+            .hint(format!("OPTIONS ({example})"))),
+        None => Ok(()),
+    }
 }

@@ -170,6 +170,8 @@ pub enum CatalogCommand {
         table: Box<NewTable>,
         /// For how many seconds events are kept at least.
         retention: Option<u64>,
+        /// Where its events are, if not in its table.
+        broker: Option<Box<super::BrokerTopic>>,
     },
     /// CREATE MATERIALIZED VIEW. Whoever applies it brings its rows, if it has a time.
     CreateMaterialized {

@@ -28,7 +28,7 @@ use std::fmt;
 use std::sync::Arc;
 
 /// The newest version of the catalog's serialised form; a reader refuses a newer one. 2: owners and privileges, which a reader that does not
-/// know them would forget. 3: endpoints, topics, consumers, materialized views, answers that are kept, blobs. What is written has the oldest version that can say it: [`Catalog::written_format`].
+/// know them would forget. 3: endpoints, topics, consumers, materialized views, answers that are kept, blobs, services. What is written has the oldest version that can say it: [`Catalog::written_format`].
 pub const CATALOG_FORMAT: u32 = 3;
 
 /// Name of the site that a fresh data directory holds.
@@ -45,9 +45,9 @@ pub struct Catalog {
     pub next_id: u32,
     /// Sites by id.
     pub sites: BTreeMap<SiteId, Arc<Site>>,
-    /// The site that keeps [blobs](BLOBS), if there is one. It has no tables.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub object_store: Option<Arc<Site>>,
+    /// The sites that have no tables, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub services: BTreeMap<String, Arc<Site>>,
     /// Tables by id.
     pub tables: BTreeMap<RelationId, Arc<Table>>,
     /// Views by id.
@@ -156,6 +156,10 @@ pub enum SiteEngine {
     Mysql,
     /// A bucket of an object store that speaks Amazon's S3. It has no tables.
     S3,
+    /// Brokers of Kafka, which keep topics.
+    Kafka,
+    /// A Redis server, which keeps answers.
+    Redis,
 }
 
 impl SiteEngine {
@@ -166,6 +170,18 @@ impl SiteEngine {
             SiteEngine::Postgres => "postgres",
             SiteEngine::Mysql => "mysql",
             SiteEngine::S3 => "s3",
+            SiteEngine::Kafka => "kafka",
+            SiteEngine::Redis => "redis",
+        }
+    }
+
+    /// What its sites keep, if they are services; `None`: tables.
+    pub fn keeps(self) -> Option<&'static str> {
+        match self {
+            SiteEngine::Embedded | SiteEngine::Postgres | SiteEngine::Mysql => None,
+            SiteEngine::S3 => Some("blobs"),
+            SiteEngine::Kafka => Some("topics"),
+            SiteEngine::Redis => Some("answers"),
         }
     }
 }
@@ -218,7 +234,7 @@ impl Catalog {
             version: CatalogVersion(0),
             next_id: 16384,
             sites: [(main.id, Arc::new(main))].into(),
-            object_store: None,
+            services: BTreeMap::new(),
             tables: BTreeMap::new(),
             views: BTreeMap::new(),
             sequences: BTreeMap::new(),
@@ -241,9 +257,24 @@ impl Catalog {
             && self.topics.is_empty()
             && self.materialized.is_empty()
             && self.cache_ttls.is_empty()
-            && self.object_store.is_none()
+            && self.services.is_empty()
             && self.table(BLOBS).is_none();
         if is_early { 2 } else { 3 }
+    }
+
+    /// The service of that name.
+    pub fn service(&self, name: &str) -> Option<&Site> {
+        self.services.get(name).map(|site| &**site)
+    }
+
+    /// The site that keeps [blobs](BLOBS), if there is one.
+    pub fn object_store(&self) -> Option<&Site> {
+        self.service_of(SiteEngine::S3)
+    }
+
+    /// The first service of an engine. Only of brokers there may be several.
+    pub fn service_of(&self, engine: SiteEngine) -> Option<&Site> {
+        self.services.values().map(|site| &**site).find(|site| site.engine == engine)
     }
 
     /// The table of that name, if it is one.

@@ -2,6 +2,8 @@
 //!
 //! Invariants: a topic is a table whose key is the event's id. A consumer has two tables more, in the schema [`SYSTEM_SCHEMA`]: the ids of events that wait for it, and those that it
 //! could not work on, with the reason. Their rows lie where the events lie. An event waits from the commit that brings it to the one that brings what the consumer made of it.
+//!
+//! A topic at a broker has a table for its columns and privileges alone. Its consumers' tables have the offsets from which records wait, and whole records.
 
 use super::{Catalog, NewColumn, NewForeignKey, NewFragmentation, NewTable, ReferentialAction};
 use crate::{RelationId, SqlType};
@@ -24,6 +26,24 @@ pub struct Topic {
     pub retention: Option<u64>,
     /// The tables that get the id of each new event, one for each consumer.
     pub waiting: Vec<RelationId>,
+    /// Where its events are, if not in its table.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub broker: Option<BrokerTopic>,
+}
+
+/// A topic at a broker.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BrokerTopic {
+    /// The broker's site.
+    pub site: String,
+    /// Its name there.
+    pub name: String,
+    /// With how many partitions it is made, if the broker does not have it.
+    pub partitions: u32,
+    /// The columns that are a record's key.
+    pub key: Vec<String>,
+    /// A record with a field for which there is no column is an event all the same.
+    pub ignores_unknown_fields: bool,
 }
 
 /// CREATE CONSUMER, but for the relations that it needs.
@@ -88,13 +108,37 @@ impl ConsumerDefinition {
             table.fragmentation = NewFragmentation::Derived { parent: self.topic.clone(), column: EVENT_ID.to_owned() };
             table
         };
-        let reason = vec![
-            NewColumn::required("rejected_at", SqlType::TimestampTz(None)),
-            NewColumn::required("sqlstate", SqlType::Text),
-            NewColumn::required("reason", SqlType::Text),
-        ];
-        [table(self.waiting(), vec![]), table(self.rejected(), reason)]
+        [table(self.waiting(), vec![]), table(self.rejected(), reason())]
     }
+
+    /// The same for a topic at a broker.
+    pub(super) fn tables_of_records(&self) -> [NewTable; 2] {
+        let table = |name, columns, key| NewTable { fragments: Some(1), ..NewTable::kept(name, columns, key) };
+        let offsets = vec![
+            NewColumn::required("partition", SqlType::Int4),
+            NewColumn::required("next_offset", SqlType::Int8),
+            NewColumn::required("end_offset", SqlType::Int8),
+            NewColumn::required("since", SqlType::TimestampTz(None)),
+        ];
+        let record = vec![
+            NewColumn::required("partition", SqlType::Int4),
+            NewColumn::required("record_offset", SqlType::Int8),
+            NewColumn::required("record_at", SqlType::TimestampTz(None)),
+            NewColumn::required("value", SqlType::Bytea),
+            NewColumn::required("retry", SqlType::Bool),
+        ];
+        let rejected = table(self.rejected(), [record, reason()].concat(), &["partition", "record_offset"]);
+        [table(self.waiting(), offsets, &["partition"]), rejected]
+    }
+}
+
+/// The columns that say why an event was set aside.
+fn reason() -> Vec<NewColumn> {
+    vec![
+        NewColumn::required("rejected_at", SqlType::TimestampTz(None)),
+        NewColumn::required("sqlstate", SqlType::Text),
+        NewColumn::required("reason", SqlType::Text),
+    ]
 }
 
 impl Catalog {
@@ -106,6 +150,11 @@ impl Catalog {
     /// The consumers of a topic.
     pub fn consumers_of(&self, topic: RelationId) -> impl Iterator<Item = &Arc<Consumer>> {
         self.consumers.values().filter(move |consumer| consumer.topic == topic)
+    }
+
+    /// Where a table's events are, if it is a topic at a broker.
+    pub fn at_broker(&self, table: RelationId) -> Option<&BrokerTopic> {
+        self.topics.get(&table)?.broker.as_ref()
     }
 
     /// Whether there is a topic of that name.

@@ -173,9 +173,6 @@ impl Txn {
         for site in next.sites.values() {
             self.node.sites.create(site)?;
         }
-        if let Some(site) = next.object_store.as_ref().filter(|site| ddl.current.object_store.as_ref() != Some(site)) {
-            self.node.sites.examine(site)?;
-        }
         self.try_altered_sites(&ddl.current, &next).await?;
         let next = Arc::new(next);
         self.define_copies(&ddl.current, &next).await?;

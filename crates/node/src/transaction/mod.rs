@@ -12,6 +12,7 @@ mod deferred;
 mod foreign;
 mod joining;
 mod misplaced;
+mod outgoing;
 mod placement;
 mod reading;
 mod trial;
@@ -93,6 +94,7 @@ struct State {
     /// Copies chosen for reading, for the running statement.
     choices: Vec<(FragmentId, SiteId)>,
     savepoints: Vec<Savepoint>,
+    outgoing: outgoing::Outgoing,
     view: View,
     /// A site was down whose copies can be set aside.
     lost: Option<SiteId>,
@@ -102,6 +104,7 @@ struct State {
 /// A place to return to.
 struct Savepoint {
     deferred: deferred::Mark,
+    outgoing: usize,
     branches: Vec<(ParticipantId, u64)>,
     definitions: Arc<Definitions>,
     ddl: Option<Ddl>,
@@ -123,6 +126,7 @@ impl Txn {
                 since: 0,
                 choices: Vec::new(),
                 savepoints: Vec::new(),
+                outgoing: outgoing::Outgoing::default(),
                 view: View::default(),
                 lost: None,
                 finished: false,
@@ -366,8 +370,13 @@ impl Transaction for Txn {
         let mut state = self.state.lock();
         let branches = state.branches.iter().map(|(id, branch)| (*id, branch.savepoint())).collect();
         let deferred = self.deferred.lock().mark();
-        let savepoint =
-            Savepoint { deferred, branches, definitions: state.definitions.clone(), ddl: state.ddl.clone() };
+        let savepoint = Savepoint {
+            deferred,
+            outgoing: state.outgoing.mark(),
+            branches,
+            definitions: state.definitions.clone(),
+            ddl: state.ddl.clone(),
+        };
         state.savepoints.push(savepoint);
         state.savepoints.len() as u64 - 1
     }
@@ -377,9 +386,12 @@ impl Transaction for Txn {
         let mut state = self.state.lock();
         let at = savepoint as usize;
         state.savepoints.truncate(at + 1);
-        let Some(Savepoint { deferred, branches, definitions, ddl }) = state.savepoints.get(at) else { return };
+        let Some(Savepoint { deferred, outgoing, branches, definitions, ddl }) = state.savepoints.get(at) else {
+            return;
+        };
         self.deferred.lock().return_to(deferred.clone());
-        let (branches, definitions, ddl) = (branches.clone(), definitions.clone(), ddl.clone());
+        let (outgoing, branches, definitions, ddl) = (*outgoing, branches.clone(), definitions.clone(), ddl.clone());
+        state.outgoing.return_to(outgoing);
         for (id, branch) in &state.branches {
             // A branch that was opened later has a savepoint of its beginning.
             if let Some((_, mark)) = branches.iter().find(|(b, _)| b == id) {
@@ -403,6 +415,10 @@ impl Transaction for Txn {
         state.ddl.as_ref().is_some_and(Ddl::has_changes) || state.branches.iter().any(|(_, b)| b.has_writes())
     }
 
+    fn take_outgoing(&self) -> Option<(Arc<Table>, Vec<Row>)> {
+        self.state.lock().outgoing.take()
+    }
+
     fn has_events(&self) -> bool {
         self.has_events.load(Ordering::Relaxed)
     }
@@ -412,6 +428,10 @@ impl Transaction for Txn {
     }
 
     async fn commit(&self) -> Result<Timestamp> {
+        if self.take_outgoing().is_some() {
+            self.rollback();
+            return Err(Error::internal("events for a broker were not sent"));
+        }
         if let Err(error) = self.node.watched(self.id, self.check_all_deferred()).await {
             self.rollback();
             return Err(error);

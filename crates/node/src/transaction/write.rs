@@ -67,6 +67,9 @@ impl Txn {
         }
         self.hold(table.id, TableLock::Write).await?;
         self.check_current(table)?;
+        if self.definitions().at_broker(table.id).is_some() {
+            return self.state.lock().outgoing.add(table, changes);
+        }
         let placing = table.fragmentation_positions();
         let mut placed = Vec::with_capacity(changes.len());
         for change in changes {

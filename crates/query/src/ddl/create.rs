@@ -106,6 +106,9 @@ impl Binder<'_> {
             }
         }
         let options = options::read(&create.options, create.tablespace.as_ref())?;
+        if let Some(broker) = self.broker_of(create, &options)? {
+            return Ok(super::topic::at_broker(table, broker, options.retention.flatten()));
+        }
         let periods = Periods { retention: options.retention, refresh: options.refresh };
         fragment::allocate(&mut table, create.partition_by.as_ref(), options, self.catalog)?;
         if let Some(adopted) = &create.adopted {

@@ -108,13 +108,7 @@ fn column_exists(table: &NewTable, column: &str) -> Result<()> {
 }
 
 fn known_sites(sites: &[String], catalog: &Catalog) -> Result<()> {
-    match sites.iter().find(|s| catalog.site(s).is_none()) {
-        Some(site) if catalog.object_store.as_ref().is_some_and(|store| store.name == *site) => {
-            Err(Error::new(ErrorKind::WrongObjectType, format!("site \"{site}\" keeps blobs, and no tables")))
-        }
-        Some(site) => Err(Error::new(ErrorKind::UndefinedObject, format!("site \"{site}\" does not exist"))),
-        None => Ok(()),
-    }
+    sites.iter().try_for_each(|site| catalog.site_named(site).map(drop))
 }
 
 /// Has the rows of a table looked at that were adopted: the site has not checked Atoll's constraints.

@@ -30,7 +30,7 @@ impl Binder<'_> {
         Ok(match (create.kind, &create.query) {
             (TableKind::Topic, _) => {
                 let retention = periods.retention.flatten();
-                Bound::one("CREATE TOPIC", CatalogCommand::CreateTopic { table, retention })
+                Bound::one("CREATE TOPIC", CatalogCommand::CreateTopic { table, retention, broker: None })
             }
             (TableKind::Materialized, Some(query)) => {
                 let query = query.to_string();

@@ -114,7 +114,7 @@ pub struct Binder<'a> {
 }
 
 fn has_site(catalog: &Catalog, name: &str) -> bool {
-    catalog.site(name).is_some() || catalog.object_store.as_ref().is_some_and(|site| site.name == name)
+    catalog.site(name).is_some() || catalog.services.contains_key(name)
 }
 
 /// Makes sure that a site keeps no blobs.
@@ -150,17 +150,19 @@ pub fn bind(statement: &Statement, catalog: &Catalog, state: &SessionState) -> R
                 "postgres" | "postgresql" => SiteEngine::Postgres,
                 "mysql" | "mariadb" => SiteEngine::Mysql,
                 "s3" => SiteEngine::S3,
+                "kafka" => SiteEngine::Kafka,
+                "redis" | "valkey" => SiteEngine::Redis,
                 _ => {
                     return Err(Error::new(
                         ErrorKind::InvalidParameterValue,
                         format!("unrecognized site engine \"{engine}\""),
                     )
-                    .hint("Valid engines: embedded, postgres, mysql, s3."));
+                    .hint("Valid engines: embedded, postgres, mysql, kafka, redis, s3."));
                 }
             };
             let mut options = options.clone();
-            if engine == SiteEngine::S3 {
-                // Others may use the bucket, too: what has no row is only removed under this one.
+            if matches!(engine, SiteEngine::S3 | SiteEngine::Redis) {
+                // Others may use the server, too: nothing is read or removed but under this one.
                 options
                     .entry("prefix".to_owned())
                     .or_insert_with(|| format!("atoll-{}", uuid::Uuid::new_v4().simple()));
@@ -189,7 +191,7 @@ pub fn bind(statement: &Statement, catalog: &Catalog, state: &SessionState) -> R
         Statement::AlterTopic { name, options } => binder.alter_topic(name, options)?,
         Statement::DropTopic { names, if_exists, cascade } => binder.drop_topics(names, *if_exists, *cascade)?,
         Statement::CreateConsumer(consumer) => binder.create_consumer(consumer)?,
-        Statement::AlterConsumer { name, again } => binder.alter_consumer(name, *again)?,
+        Statement::AlterConsumer { name, again } => binder.alter_consumer(name, again)?,
         Statement::DropConsumer { name, if_exists } => binder.drop_consumer(name, *if_exists),
         Statement::CreateTable(table) if table.query.is_none() => binder.create_table(table, None)?,
         Statement::CreateFragment(fragment) => binder.create_fragment(fragment)?,

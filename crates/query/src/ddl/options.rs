@@ -31,6 +31,10 @@ pub struct TableOptions {
     pub retention: Option<Option<u64>>,
     /// `refresh`, the same.
     pub refresh: Option<Option<u64>>,
+    /// `topic`: the name at a broker.
+    pub topic: Option<String>,
+    /// `unknown_fields`: whether they are ignored.
+    pub unknown_fields: Option<bool>,
 }
 
 /// Most fragments of a table.
@@ -81,6 +85,12 @@ pub fn read(options: &[(String, String)], tablespace: Option<&String>) -> Result
             "colocate_on" => made.colocate_on = Some(plain(value)),
             "retention" => made.retention = Some(period(name, value)?),
             "refresh" => made.refresh = Some(period(name, value)?),
+            "topic" => made.topic = Some(value.clone()),
+            "unknown_fields" if value == "ignore" || value == "reject" => made.unknown_fields = Some(value == "ignore"),
+            "unknown_fields" => {
+                return Err(invalid(format!("invalid value for option \"{name}\": \"{value}\""))
+                    .detail("Valid values: reject, ignore."));
+            }
             "quorum" | "failures" | "election" | "write_quorum" | "read_quorum" | "sloppy_quorum" | "conflict"
             | "topology" => {
                 return Err(Error::unsupported(format!(

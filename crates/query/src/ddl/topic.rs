@@ -1,10 +1,48 @@
 //! Topics, and their consumers.
 
+use super::options::TableOptions;
 use super::{Binder, Bound, Step, options, quoted};
-use crate::pg::parse::{Again, CreateConsumer};
-use atoll_model::{CatalogCommand, Consumer, EVENT_ID, Error, ErrorKind, Result};
+use crate::pg::parse::{Again, CreateConsumer, CreateTable, PartitionKind, TableKind};
+use atoll_model::{BrokerTopic, CatalogCommand, Consumer, EVENT_ID, Error, ErrorKind, NewTable, Result, SiteEngine};
+
+/// CREATE TOPIC at a broker. Its table has no rows, and so no key.
+pub(super) fn at_broker(table: NewTable, broker: BrokerTopic, retention: Option<u64>) -> Bound {
+    let table = Box::new(NewTable { primary_key: None, fragments: Some(1), ..table });
+    Bound::one("CREATE TOPIC", CatalogCommand::CreateTopic { table, retention, broker: Some(Box::new(broker)) })
+}
 
 impl Binder<'_> {
+    /// What a new table is at a broker, if it is a topic at one. A topic elsewhere may have the same options, so that one file serves for both.
+    pub(super) fn broker_of(&self, create: &CreateTable, options: &TableOptions) -> Result<Option<BrokerTopic>> {
+        let invalid = |message: String| Err(Error::new(ErrorKind::InvalidParameterValue, message));
+        let is_broker = |site| self.catalog.service(site).is_some_and(|site| site.engine == SiteEngine::Kafka);
+        let site = match (create.kind, &options.sites[..]) {
+            (TableKind::Topic, [site]) if is_broker(site) => site.clone(),
+            (TableKind::Topic, _) => return Ok(None),
+            _ if options.topic.is_none() && options.unknown_fields.is_none() => return Ok(None),
+            _ => return invalid("the options \"topic\" and \"unknown_fields\" are those of topics".into()),
+        };
+        const KNOWN: [&str; 5] = ["fragments", "retention", "sites", "topic", "unknown_fields"];
+        if let Some((other, _)) = create.options.iter().find(|(name, _)| !KNOWN.contains(&name.as_str())) {
+            return invalid(format!("a topic at a broker has no option \"{other}\": it takes {}", KNOWN.join(", ")));
+        }
+        let key = match &create.partition_by {
+            Some((PartitionKind::Hash, columns)) => columns.clone(),
+            Some(_) => return Err(Error::unsupported("a topic at a broker is partitioned by HASH alone")),
+            None => vec![],
+        };
+        let name = options.topic.clone().unwrap_or_else(|| create.name.clone());
+        let is_legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
+        if !(1..250).contains(&name.len()) || !name.chars().all(is_legal) {
+            return invalid(format!(
+                "\"{name}\" is no name of a topic at Kafka: that has up to 249 ASCII letters, digits, '.', '_' and '-'"
+            ));
+        }
+        let (partitions, ignores_unknown_fields) =
+            (options.fragments.unwrap_or(1), options.unknown_fields == Some(true));
+        Ok(Some(BrokerTopic { site, name, partitions, key, ignores_unknown_fields }))
+    }
+
     pub(super) fn alter_topic(&self, name: &str, changes: &[(String, String)]) -> Result<Bound> {
         let mut bound = Bound::of("ALTER TOPIC");
         for (option, value) in changes {
@@ -43,30 +81,55 @@ impl Binder<'_> {
         let depends_on = self.relations_named(definition.statements.iter().map(String::as_str))?;
         let is_new = self.catalog.consumer(&definition.name).is_none();
         let (waiting, topic) = (quoted(&definition.waiting()), quoted(&definition.topic));
+        let at_broker = self.catalog.table(&definition.topic).and_then(|topic| self.catalog.at_broker(topic.id));
         let replace = new.replace;
         let mut bound =
             Bound::one("CREATE CONSUMER", CatalogCommand::CreateConsumer { definition, depends_on, replace });
-        if is_new {
+        if is_new && at_broker.is_none() {
             bound.steps.push(Step::Run(format!("INSERT INTO {waiting} SELECT {EVENT_ID} FROM {topic}")));
         }
         Ok(bound)
     }
 
-    pub(super) fn alter_consumer(&self, name: &str, again: Again) -> Result<Bound> {
+    pub(super) fn alter_consumer(&self, name: &str, again: &Again) -> Result<Bound> {
         let consumer = self.consumer(name)?;
         let definition = &consumer.definition;
         let (waiting, rejected) = (quoted(&definition.waiting()), quoted(&definition.rejected()));
-        let mut bound = Bound::of("ALTER CONSUMER");
         // In one statement: what is rejected meanwhile stays where it is.
-        bound.steps.push(Step::Run(format!(
+        let wait_again = format!(
             "WITH again AS (DELETE FROM {rejected} RETURNING {EVENT_ID}) \
              INSERT INTO {waiting} SELECT {EVENT_ID} FROM again ON CONFLICT DO NOTHING"
-        )));
-        if again == Again::All {
-            let topic = quoted(&definition.topic);
-            let all = format!("INSERT INTO {waiting} SELECT {EVENT_ID} FROM {topic} ON CONFLICT DO NOTHING");
-            bound.steps.push(Step::Run(all));
-        }
+        );
+        let mut bound = Bound::of("ALTER CONSUMER");
+        let statements = match (again, self.catalog.at_broker(consumer.topic)) {
+            (Again::Rejected, None) => vec![wait_again],
+            (Again::All, None) => {
+                let topic = quoted(&definition.topic);
+                vec![wait_again, format!("INSERT INTO {waiting} SELECT {EVENT_ID} FROM {topic} ON CONFLICT DO NOTHING")]
+            }
+            (Again::From(_), None) => {
+                let message = format!("topic \"{}\" is at no broker, and has no offsets", definition.topic);
+                return Err(Error::new(ErrorKind::WrongObjectType, message));
+            }
+            (Again::Rejected, Some(_)) => vec![format!("UPDATE {rejected} SET retry = true")],
+            (Again::All, Some(_)) => vec![format!("DELETE FROM {waiting}"), format!("DELETE FROM {rejected}")],
+            (Again::From(offsets), Some(_)) => {
+                // Before the consumer has first asked the broker, its partitions are not known.
+                bound.steps.extend(offsets.iter().map(|(partition, _)| Step::Check {
+                    of: vec![],
+                    sql: format!("SELECT 1 FROM {waiting} HAVING max(partition) < {partition}"),
+                    error: Error::new(ErrorKind::UndefinedObject, format!("there is no partition {partition}")),
+                }));
+                let seek = |(partition, offset): &(u64, u64)| {
+                    format!(
+                        "INSERT INTO {waiting} VALUES ({partition}, {offset}, {offset}, now()) \
+                         ON CONFLICT (partition) DO UPDATE SET next_offset = {offset}, since = now()"
+                    )
+                };
+                offsets.iter().map(seek).collect()
+            }
+        };
+        bound.steps.extend(statements.into_iter().map(Step::Run));
         Ok(bound)
     }
 

@@ -206,6 +206,10 @@ fn target_of(catalog: &Catalog, from: &TableWithJoins) -> Result<(Arc<Table>, St
         return Err(Error::new(ErrorKind::Syntax, "joins go into FROM (UPDATE) or USING (DELETE)"));
     }
     let table = target(catalog, name)?;
+    if catalog.at_broker(table.id).is_some() {
+        let message = format!("cannot change or delete events of topic \"{}\": they are at a broker", table.name);
+        return Err(Error::new(ErrorKind::WrongObjectType, message));
+    }
     let alias = alias.as_ref().map_or_else(|| table.name.clone(), |a| fold(&a.name));
     Ok((table, alias))
 }

@@ -1,13 +1,15 @@
 //! One transaction of a consumer: some events cease to wait, and what its statements make of them is committed with that.
 
-use crate::ddl::quoted;
+use crate::clock;
 use crate::pg::parse;
 use crate::rows;
 use crate::session::context::types_of;
-use crate::session::{Event, Shared, SqlSession};
-use atoll_model::{Catalog, Consumer, EVENT_ID, Error, Result, Row, SqlType, Value};
+use crate::session::{Shared, SqlSession};
+use atoll_model::{Catalog, Consumer, Error, ErrorKind, Result, Row, SqlType, Value};
 use atoll_ports::session::{Execution, Parsed, Session};
+use datafusion::catalog::TableProvider;
 use futures::TryStreamExt as _;
+use metrics::{counter, gauge};
 use std::sync::Arc;
 
 /// What runs a consumer's statements.
@@ -17,58 +19,113 @@ pub(super) struct Batch<'c> {
     pub(super) consumer: &'c Consumer,
 }
 
+/// Where events wait. What is done to them counts if the session commits.
+pub(super) trait Source<E>: Send + Sync {
+    /// Lets some wait no longer, and gives their rows.
+    fn take(
+        &self,
+        batch: &Batch<'_>,
+        session: &mut SqlSession,
+        events: &[E],
+    ) -> impl Future<Output = Result<Arc<dyn TableProvider>>> + Send;
+
+    /// Sets one aside.
+    fn reject(
+        &self,
+        batch: &Batch<'_>,
+        session: &mut SqlSession,
+        event: &E,
+        error: &Error,
+    ) -> impl Future<Output = Result<()>> + Send;
+
+    /// One of these is committed. How many of the events had no rows, and were set aside when they were taken.
+    fn committed(&mut self, _events: &[E]) -> usize {
+        0
+    }
+}
+
 impl Batch<'_> {
-    /// The first events that wait behind one, at most so many.
-    pub(super) async fn waiting(&self, behind: Option<&str>, most: usize) -> Result<Vec<Event>> {
-        let mut session = self.session()?;
-        let found = session.events_behind(self.consumer, behind, most).await;
-        ended(session, found).await
+    /// Works on events in their order. One bad event must not keep the others from that: it is looked for by halves.
+    pub(super) async fn work_on<E: Sync>(&self, source: &mut impl Source<E>, events: &[E]) -> Result<()> {
+        let mut parts = vec![events];
+        while let Some(part) = parts.pop().filter(|part| !part.is_empty()) {
+            let mut session = self.session()?;
+            let done = self.run_statements(&mut session, source, part).await;
+            let failed = match (ended(session, done).await, part) {
+                (Ok(()), _) => 0,
+                (Err(error), [event]) if is_about_events(&error) => {
+                    let mut session = self.session()?;
+                    let done = source.reject(self, &mut session, event, &error).await;
+                    ended(session, done).await.map(|()| 1)?
+                }
+                (Err(error), [_, _, ..]) if is_about_events(&error) || is_too_much(&error) => {
+                    let (first, second) = part.split_at(part.len() / 2);
+                    parts.extend([second, first]);
+                    continue;
+                }
+                (Err(error), _) => return Err(error),
+            };
+            self.count(part.len(), source.committed(part).max(failed));
+        }
+        Ok(())
     }
 
-    /// Works on events.
-    pub(super) async fn handle(&self, events: &[Event]) -> Result<()> {
-        let mut session = self.session()?;
-        let done = self.run_statements(&mut session, events).await;
-        ended(session, done).await
-    }
-
-    async fn run_statements(&self, session: &mut SqlSession, events: &[Event]) -> Result<()> {
+    async fn run_statements<E>(&self, session: &mut SqlSession, source: &impl Source<E>, events: &[E]) -> Result<()> {
         let definition = &self.consumer.definition;
-        let rows = session.take_events(self.consumer, events).await?;
+        let rows = source.take(self, session, events).await?;
         for statement in &definition.statements {
             session.run_for_events(statement, &definition.topic, &rows).await?;
         }
         Ok(())
     }
 
-    /// Sets an event aside that cannot be worked on.
-    pub(super) async fn reject(&self, event: &str, error: &Error) -> Result<()> {
+    fn count(&self, events: usize, rejected: usize) {
         let definition = &self.consumer.definition;
-        let (waiting, rejected) = (quoted(&definition.waiting()), quoted(&definition.rejected()));
-        let gone = format!("DELETE FROM {waiting} WHERE {EVENT_ID} = $1");
-        let kept = format!(
-            "INSERT INTO {rejected} VALUES ($1, clock_timestamp(), $2, $3) ON CONFLICT ({EVENT_ID}) DO UPDATE \
-             SET rejected_at = excluded.rejected_at, sqlstate = excluded.sqlstate, reason = excluded.reason"
-        );
-        let event = (SqlType::Uuid, Value::Text(event.to_owned()));
-        let detail = error.detail_text().map(|detail| format!(" ({detail})")).unwrap_or_default();
-        let reason = [error.kind().sqlstate().to_owned(), format!("{}{detail}", error.message())];
-        let reason = reason.map(|text| (SqlType::Text, Value::Text(text)));
-        let mut session = self.session()?;
-        let mut done = run(&mut *session, parsed(&gone)?, std::slice::from_ref(&event)).await;
-        // Another may have worked on it meanwhile.
-        if done.as_ref().is_ok_and(|done| done.count == 1) {
-            let [sqlstate, message] = reason;
-            done = run(&mut *session, parsed(&kept)?, &[event, sqlstate, message]).await;
+        self.engine.jobs.works(self.consumer.waiting);
+        for (outcome, events) in [("done", events - rejected), ("rejected", rejected)] {
+            counter!("atoll_consumer_events_total", "consumer" => definition.name.clone(), "outcome" => outcome)
+                .increment(events as u64);
         }
-        ended(session, done.map(drop)).await
+        if rejected > 0 {
+            tracing::warn!(
+                consumer = definition.name,
+                rejected,
+                reasons = definition.rejected(),
+                "events were set aside"
+            );
+        }
+    }
+
+    /// Sets the metrics: so many events wait, the oldest since then.
+    pub(super) fn show_backlog(&self, waiting: u64, since: Option<i64>) {
+        let name = &self.consumer.definition.name;
+        gauge!("atoll_consumer_lag_seconds", "consumer" => name.clone()).set(since.map_or(0.0, clock::seconds_since));
+        gauge!("atoll_consumer_waiting_events", "consumer" => name.clone()).set(waiting as f64);
     }
 
     /// A session with the privileges of the consumer's owner.
-    fn session(&self) -> Result<Box<SqlSession>> {
+    pub(super) fn session(&self) -> Result<Box<SqlSession>> {
         let owner = self.catalog.owner_of(self.consumer.waiting);
         self.engine.own_session(owner, self.consumer.id, &format!("consumer {}", self.consumer.definition.name))
     }
+}
+
+/// Whether a statement has failed because of the events that it was run for: with others, or later, it would not.
+fn is_about_events(error: &Error) -> bool {
+    // Cardinality, data, integrity, limits.
+    ["21", "22", "23", "54"].iter().any(|class| error.kind().sqlstate().starts_with(class))
+}
+
+/// Whether it would succeed for fewer events.
+fn is_too_much(error: &Error) -> bool {
+    error.kind() == ErrorKind::OutOfMemory
+}
+
+/// The SQLSTATE and the words with which an event is set aside.
+pub(super) fn reason(error: &Error) -> [Value; 2] {
+    let detail = error.detail_text().map(|detail| format!(" ({detail})")).unwrap_or_default();
+    // It may repeat a part of a record, and no text has a zero byte.
+    [error.kind().sqlstate().to_owned(), format!("{}{detail}", error.message()).replace('\0', " ")].map(Value::Text)
 }
 
 /// What a statement has given.

@@ -188,7 +188,7 @@ fn named(row: Row) -> Blob {
 async fn remove_objects(engine: &Arc<Shared>) -> Result<()> {
     let catalog = engine.cluster.catalog();
     let Some(blobs) = catalog.table(BLOBS).map(|table| table.id) else { return Ok(()) };
-    for site in [None].into_iter().chain(catalog.object_store.as_deref().map(Some)) {
+    for site in [None].into_iter().chain(catalog.object_store().map(Some)) {
         if site.is_some() || engine.cluster.nodes().is_empty() {
             remove_objects_at(engine, blobs, &*engine.objects(Objects::At(site))?).await?;
         }

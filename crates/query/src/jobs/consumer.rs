@@ -2,12 +2,13 @@
 //!
 //! Invariant: nothing but the tables in the database says which events have been worked on, so whoever works, and wherever a node dies, each event counts once.
 
-use super::batch::Batch;
-use crate::clock;
+use super::batch::{Batch, Source, ended, parsed, reason, run};
+use super::subscription::Subscription;
+use crate::ddl::quoted;
 use crate::pg::uuids;
-use crate::session::{Event, Shared};
-use atoll_model::{Catalog, Consumer, Error, ErrorKind, RelationId, Result, Table};
-use metrics::{counter, gauge};
+use crate::session::{Event, Shared, SqlSession};
+use atoll_model::{Catalog, Consumer, EVENT_ID, Error, ErrorKind, RelationId, Result, SqlType, Table, Value};
+use datafusion::catalog::TableProvider;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
@@ -59,7 +60,7 @@ impl Place {
 /// Works for one consumer, until it is dropped or another node leads.
 pub(super) async fn work(engine: Weak<Shared>, id: RelationId) {
     let mut place = Place { last: None, looked_back: Instant::now(), looking_back_takes: Duration::ZERO };
-    let mut rest = FIRST_REST;
+    let (mut rest, mut subscription) = (FIRST_REST, None);
     loop {
         let Some(engine) = engine.upgrade() else { return };
         let arrived = engine.jobs.arrived.clone();
@@ -68,12 +69,24 @@ pub(super) async fn work(engine: Weak<Shared>, id: RelationId) {
         let catalog = engine.cluster.catalog();
         let Some(consumer) = catalog.consumers.get(&id).filter(|_| engine.cluster.leads()) else { return };
         let of = consumer.waiting;
-        match once(&engine, &catalog, consumer, &mut place).await {
-            Ok(taken) => {
-                engine.jobs.works(of);
-                rest = FIRST_REST;
+        let batch = Batch { engine: &engine, catalog: &catalog, consumer };
+        let is_idle = match catalog.at_broker(consumer.topic) {
+            Some(_) => {
+                Subscription::step(subscription.take(), &batch).await.map(|next| subscription.insert(next).is_idle())
+            }
+            None => once(&batch, &mut place).await,
+        };
+        match is_idle {
+            Ok(is_idle) => {
+                if is_idle {
+                    engine.jobs.works(of);
+                }
+                if engine.jobs.trouble(of).is_none() {
+                    rest = FIRST_REST;
+                }
                 drop((catalog, engine));
-                if taken == 0 {
+                // A subscription waits at its broker.
+                if is_idle && subscription.is_none() {
                     let _ = timeout(PERIOD, woken).await;
                 }
             }
@@ -91,73 +104,59 @@ pub(super) async fn work(engine: Weak<Shared>, id: RelationId) {
     }
 }
 
-/// Takes the next events, and says how many there were.
-async fn once(engine: &Arc<Shared>, catalog: &Arc<Catalog>, consumer: &Consumer, place: &mut Place) -> Result<usize> {
-    let batch = Batch { engine, catalog, consumer };
-    let name = consumer.definition.name.clone();
+/// Works on the next events of a topic's table; whether there were none.
+async fn once(batch: &Batch<'_>, place: &mut Place) -> Result<bool> {
+    let Batch { engine, catalog, consumer } = *batch;
     let (behind, is_first) = place.next();
     let began = Instant::now();
-    let events = batch.waiting(behind.as_deref(), most(engine, catalog, consumer)).await?;
+    let mut session = batch.session()?;
+    let events = session.events_behind(consumer, behind.as_deref(), most(engine, catalog, consumer)).await;
+    let events = ended(session, events).await?;
     if is_first {
         (place.looked_back, place.looking_back_takes) = (Instant::now(), began.elapsed());
     }
-    let oldest = events.first().and_then(|event| uuids::time_of(&event.id));
-    let lag = oldest.map_or(0, |time| clock::now() - time).max(0);
-    gauge!("atoll_consumer_lag_seconds", "consumer" => name.clone()).set(lag as f64 / 1e6);
     let waiting = catalog.tables.get(&consumer.waiting).map_or(0, |table| rows(engine, table));
-    gauge!("atoll_consumer_waiting_events", "consumer" => name.clone()).set(waiting as f64);
-    let Some(last) = events.last() else { return Ok(0) };
-    let (last, count) = (last.id.clone(), events.len());
-    // One bad event must not keep the others from being worked on: it is looked for by halves.
-    let mut parts = close_together(events);
-    while let Some(mut part) = parts.pop() {
-        match batch.handle(&part).await {
-            Ok(()) => {
-                counter!("atoll_consumer_events_total", "consumer" => name.clone(), "outcome" => "done")
-                    .increment(part.len() as u64);
-            }
-            Err(error) if !(is_about_events(&error) || is_too_much(&error) && part.len() > 1) => return Err(error),
-            Err(error) if part.len() == 1 => {
-                batch.reject(&part[0].id, &error).await?;
-                counter!("atoll_consumer_events_total", "consumer" => name.clone(), "outcome" => "rejected")
-                    .increment(1);
-                tracing::warn!(consumer = name, event = part[0].id, %error, "an event was set aside");
-            }
-            Err(_) => {
-                let second = part.split_off(part.len() / 2);
-                parts.extend([second, part]);
-            }
-        }
+    batch.show_backlog(waiting, events.first().and_then(|event| uuids::time_of(&event.id)));
+    for part in events.chunk_by(lie_close) {
+        batch.work_on(&mut Waiting, part).await?;
     }
-    place.last = place.last.take().max(Some(last));
-    Ok(count)
+    place.last = place.last.take().max(events.last().map(|last| last.id.clone()));
+    Ok(events.is_empty())
 }
 
-/// The events that lie close together, the last ones first.
-fn close_together(events: Vec<Event>) -> Vec<Vec<Event>> {
-    let mut parts: Vec<Vec<Event>> = vec![];
-    let mut last = None;
-    for event in events {
-        let time = uuids::time_of(&event.id);
-        match parts.last_mut() {
-            Some(part) if time.zip(last).is_some_and(|(time, last)| time - last < APART) => part.push(event),
-            _ => parts.push(vec![event]),
-        }
-        last = time;
+fn lie_close(event: &Event, next: &Event) -> bool {
+    uuids::time_of(&event.id).zip(uuids::time_of(&next.id)).is_some_and(|(time, next)| next - time < APART)
+}
+
+/// The consumer's table of events that wait.
+struct Waiting;
+
+impl Source<Event> for Waiting {
+    async fn take(
+        &self,
+        batch: &Batch<'_>,
+        session: &mut SqlSession,
+        events: &[Event],
+    ) -> Result<Arc<dyn TableProvider>> {
+        session.take_events(batch.consumer, events).await
     }
-    parts.reverse();
-    parts
-}
 
-/// Whether a statement has failed because of the events that it was run for: with others, or later, it would not.
-fn is_about_events(error: &Error) -> bool {
-    // Cardinality, data, integrity, limits.
-    ["21", "22", "23", "54"].iter().any(|class| error.kind().sqlstate().starts_with(class))
-}
-
-/// Whether it would succeed for fewer events.
-fn is_too_much(error: &Error) -> bool {
-    error.kind() == ErrorKind::OutOfMemory
+    async fn reject(&self, batch: &Batch<'_>, session: &mut SqlSession, event: &Event, error: &Error) -> Result<()> {
+        let definition = &batch.consumer.definition;
+        let (waiting, rejected) = (quoted(&definition.waiting()), quoted(&definition.rejected()));
+        let gone = format!("DELETE FROM {waiting} WHERE {EVENT_ID} = $1");
+        let kept = format!(
+            "INSERT INTO {rejected} VALUES ($1, clock_timestamp(), $2, $3) ON CONFLICT ({EVENT_ID}) DO UPDATE \
+             SET rejected_at = excluded.rejected_at, sqlstate = excluded.sqlstate, reason = excluded.reason"
+        );
+        let event = (SqlType::Uuid, Value::Text(event.id.clone()));
+        // Another may have worked on it meanwhile.
+        if run(session, parsed(&gone)?, std::slice::from_ref(&event)).await?.count == 1 {
+            let [sqlstate, message] = reason(error).map(|text| (SqlType::Text, text));
+            run(session, parsed(&kept)?, &[event, sqlstate, message]).await?;
+        }
+        Ok(())
+    }
 }
 
 /// How many events are taken at once.

@@ -6,8 +6,10 @@
 mod batch;
 pub(crate) mod blobs;
 mod consumer;
+pub(crate) mod offsets;
 mod refresh;
 mod retention;
+mod subscription;
 
 use crate::session::Shared;
 use atoll_model::{Error, RelationId};
@@ -83,13 +85,17 @@ pub(crate) async fn run(engine: Weak<Shared>) {
     describe_counter!("atoll_cache_hits_total", "Queries that were given an answer that was kept");
     describe_counter!("atoll_cache_misses_total", "Queries whose answer could have been kept, and was not there");
     describe_counter!("atoll_consumer_events_total", "Events that a consumer has worked on, or set aside");
+    describe_counter!("atoll_refresh_fragments_total", "Fragments that a refresh has read, or whose part was kept");
     let working: Arc<Mutex<BTreeSet<RelationId>>> = Arc::default();
     let (mut cleaned, mut swept) = (Instant::now(), None::<Instant>);
     loop {
         {
             let Some(engine) = engine.upgrade() else { return };
+            let catalog = engine.cluster.catalog();
+            if let Ok(services) = engine.outside.services() {
+                services.retain(&catalog.services.values().map(|site| &**site).collect::<Vec<_>>());
+            }
             if engine.cluster.leads() {
-                let catalog = engine.cluster.catalog();
                 let weak = Arc::downgrade(&engine);
                 for id in catalog.consumers.keys().copied() {
                     start(&working, id, consumer::work(weak.clone(), id));

@@ -63,7 +63,9 @@ impl Old {
                 parameters: vec![time(clock::now() - ANSWERS_STAY)],
             });
         };
-        let stay = i64::try_from(topic.retention?).unwrap_or(i64::MAX).saturating_mul(1_000_000);
+        let stay = i64::try_from(topic.retention.filter(|_| topic.broker.is_none())?)
+            .unwrap_or(i64::MAX)
+            .saturating_mul(1_000_000);
         let until = clock::now().saturating_sub(stay);
         // By the key, as ids grow with time; who has brought an id of his own is asked for the time as well.
         let mut condition = format!("{EVENT_ID} < $1 AND {EVENT_AT} < $2");

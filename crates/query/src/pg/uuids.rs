@@ -3,6 +3,7 @@
 //! Invariant: each is greater than the one before it in this process, whatever the clock does.
 
 use crate::clock;
+use atoll_ports::broker::Record;
 use std::sync::atomic::{AtomicU64, Ordering};
 use uuid::Uuid;
 
@@ -42,6 +43,15 @@ pub(crate) fn next() -> Uuid {
 /// The least one of a time in microseconds since 1970.
 pub(crate) fn first_of(micros: i64) -> String {
     of_ticks(ticks(micros), 1 << 63).to_string()
+}
+
+/// That of a broker's record which brings none: its time, with its partition and offset in the place of the fraction and the random bits.
+pub(crate) fn of_record(record: &Record) -> String {
+    let (partition, offset) = (u64::from(record.partition.unsigned_abs()), record.offset.unsigned_abs());
+    let millis = ticks(record.time.min(1 << 56)) >> FRACTION;
+    let rest = 1 << 63 | (partition & 0xfff) << 50 | offset & ((1 << 50) - 1);
+    let uuid = of_ticks(millis << FRACTION | partition >> 12 & 0xfff, rest.into());
+    uuid.hyphenated().encode_lower(&mut Uuid::encode_buffer()).to_owned()
 }
 
 /// When one of version 7 was made, in microseconds since 1970.

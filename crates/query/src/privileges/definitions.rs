@@ -165,6 +165,10 @@ fn may_apply(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Result<
             }
         }
         CatalogCommand::DropEndpoint { name } => owns(catalog, role, name),
+        // It would be read and written with the site's login.
+        CatalogCommand::CreateTopic { broker: Some(_), .. } if !catalog.is_superuser(role) => {
+            Err(insufficient("must be superuser to create a topic at a broker"))
+        }
         CatalogCommand::CreateTopic { table, .. } | CatalogCommand::CreateMaterialized { table, .. } => {
             create_table(table, catalog, role)
         }

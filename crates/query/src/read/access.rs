@@ -41,14 +41,13 @@ impl Access {
         if best.equal == table.key.len() {
             return Access { unique: true, ..best };
         }
-        let bounded = |a: &Access| !matches!(a.ranges.as_slice(), [r] if r.lower == Bound::Unbounded && r.upper == Bound::Unbounded);
         for index in &table.indexes {
             let Some(access) = Self::along(&index.columns, Some(index.id), domains) else { continue };
             let complete = index.unique && access.equal == index.columns.len();
             let two_ends = access.ranges.iter().all(|r| r.lower != Bound::Unbounded && r.upper != Bound::Unbounded);
             let better = complete
                 || rows >= MIN_ROWS_FOR_INDEX
-                    && (access.equal > best.equal || (access.equal == best.equal && two_ends && !bounded(&best)));
+                    && (access.equal > best.equal || (access.equal == best.equal && two_ends && !best.is_bounded()));
             if better {
                 best = Access { unique: complete, ..access };
             }
@@ -59,7 +58,13 @@ impl Access {
         best
     }
 
-    fn along(columns: &[ColumnId], index: Option<IndexId>, domains: &Domains) -> Option<Self> {
+    /// Whether it leaves anything out.
+    pub(crate) fn is_bounded(&self) -> bool {
+        !matches!(self.ranges.as_slice(), [r] if r.lower == Bound::Unbounded && r.upper == Bound::Unbounded)
+    }
+
+    /// The parts of one order that these domains leave; `None`: all of it.
+    pub(crate) fn along(columns: &[ColumnId], index: Option<IndexId>, domains: &Domains) -> Option<Self> {
         let mut prefixes: Vec<Vec<Value>> = vec![vec![]];
         let mut equal = 0;
         let mut last = None;

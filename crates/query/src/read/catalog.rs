@@ -4,6 +4,7 @@
 
 use super::error::map_error;
 use super::table::AtollTable;
+use crate::broker::BrokerTable;
 use crate::read::error::external;
 use async_trait::async_trait;
 use atoll_model::{Catalog, Error, ErrorKind, View};
@@ -176,6 +177,9 @@ impl SchemaProvider for AtollSchemaProvider {
             return Err(external(error.hint("Use the REFRESH MATERIALIZED VIEW command.")));
         }
         if let Some(table) = self.catalog.table(name) {
+            if self.catalog.at_broker(table.id).is_some() {
+                return Ok(Some(Arc::new(BrokerTable::new(self.catalog.clone(), table.clone()))));
+            }
             return Ok(Some(Arc::new(AtollTable::new(table.clone(), None, self.show_hidden))));
         }
         if let Some((table, at)) = self.catalog.fragment(name) {

@@ -2,12 +2,14 @@
 //!
 //! A plan is *optimized* once, with its parameters open, and kept; for each execution it is *localized* (tables become the fragments
 //! that its predicates leave, bound to the transaction) and planned physically. Whatever cannot be pushed to a fragment runs here.
+//! What reads a few rows goes a shorter way: [`small`].
 //!
 //! Invariant: an optimized plan knows neither transaction nor fragment, so it may be reused as long as its catalog is current.
 
 mod access;
 mod apply;
 mod asked_below;
+mod by_fragment;
 mod catalog;
 mod conditions;
 mod correlation;
@@ -33,6 +35,7 @@ mod scalars;
 mod scan;
 mod sites;
 mod size;
+mod small;
 mod table;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
@@ -43,6 +46,7 @@ mod tests;
 mod workspace;
 
 pub(crate) use apply::{ARRAY as ARRAY_FUNCTION, NAME as APPLY_FUNCTION};
+pub(crate) use by_fragment::ByFragment;
 pub(crate) use catalog::{PUBLIC, with_rows};
 pub(crate) use dependencies::check as check_dependencies;
 pub(crate) use engine::Engine;
@@ -52,5 +56,6 @@ pub(crate) use interrupt::Interrupt;
 pub(crate) use localize::table_of;
 pub(crate) use order::keep as keep_order;
 pub(crate) use relations::rewritten;
+pub(crate) use small::SmallPlan;
 pub(crate) use table::AtollTable;
 pub use workspace::{Workspace, WorkspaceOptions};

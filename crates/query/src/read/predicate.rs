@@ -181,7 +181,8 @@ fn simple(table: &Table, expr: &Expr) -> Option<(ColumnId, Domain)> {
             };
             let (ty, scalar) = (&table.columns[column].ty, literal(constant)?);
             if scalar.is_null() {
-                return found(column, Domain::Values(vec![]));
+                // IS DISTINCT FROM and its like can be true of NULL.
+                return found(column, Domain::Values(vec![])).filter(|_| op.returns_null_on_null());
             }
             if op == Operator::Eq {
                 return found(column, Domain::Values(membership(&scalar, ty)?.into_iter().collect()));

@@ -51,7 +51,11 @@ fn rows(scan: &TableScan) -> Option<u64> {
 
 /// Rows that are read of a table with so many.
 pub(super) fn rows_found(table: &Table, scan: &TableScan, rows: u64) -> u64 {
-    let access = Access::choose(table, &predicate::domains(table, &scan.filters), rows);
+    rows_along(&Access::choose(table, &predicate::domains(table, &scan.filters), rows), rows)
+}
+
+/// Rows that an access path leads to, of so many.
+pub(super) fn rows_along(access: &Access, rows: u64) -> u64 {
     match access.equal {
         0 => rows,
         _ if access.unique => access.ranges.len() as u64,

@@ -34,7 +34,7 @@ impl SqlSession {
         txn.begin_statement().await?;
         let catalog = txn.catalog();
         let table = catalog.table(BLOBS).ok_or_else(no_table)?;
-        if blob.site.is_some() && catalog.object_store.as_deref() != site {
+        if blob.site.is_some() && catalog.object_store() != site {
             return Err(Error::new(
                 ErrorKind::NotInPrerequisiteState,
                 "the site for blobs has changed while this one was written",

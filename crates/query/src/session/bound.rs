@@ -4,6 +4,7 @@ use super::cache::Lifetimes;
 use super::context::{self, StatementContext};
 use super::describe;
 use super::locking;
+use super::optimized::Optimized;
 use super::shared;
 use super::tallies::Tally;
 use crate::dml::{self, params};
@@ -14,11 +15,9 @@ use crate::pg::rewrite::names;
 use crate::privileges::{Checked, Identity};
 use crate::read::{self, Engine};
 use crate::syntax::{self, fold};
-use atoll_model::{Catalog, Error, ErrorKind, Result, SqlType, Table, Value};
+use atoll_model::{Catalog, Error, ErrorKind, Result, SqlType, Table};
 use atoll_ports::session::ResultColumn;
 use datafusion::arrow::datatypes::FieldRef;
-use datafusion::common::metadata::ScalarAndMetadata;
-use datafusion::common::{ParamValues, ScalarValue};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::sqlparser::ast::{
@@ -52,8 +51,8 @@ pub(crate) struct Bound {
     typed: bool,
     /// Where its runs are counted.
     pub(crate) tally: OnceLock<Arc<Tally>>,
-    /// The optimized plan, with its parameters open, and the catalog that it holds for.
-    cached: Mutex<Option<(Arc<Catalog>, Arc<LogicalPlan>)>>,
+    /// What is kept of a query.
+    cached: Mutex<Option<Arc<Optimized>>>,
     /// For how long its answers are good for others.
     pub(super) lifetimes: Lifetimes,
 }
@@ -82,10 +81,26 @@ impl Bound {
     /// # Errors
     /// Those of binding.
     pub(crate) async fn plan(&self, cx: &StatementContext) -> Result<LogicalPlan> {
+        let optimized = self.optimize(cx).await?;
+        match optimized.arguments(&cx.params, &cx.param_types)? {
+            Some(arguments) => optimized.with(arguments),
+            None => self.plan_with_literals(cx).await,
+        }
+    }
+
+    /// What is kept of the query, if that holds for a catalog.
+    pub(super) fn optimized(&self, catalog: &Arc<Catalog>) -> Option<Arc<Optimized>> {
+        self.cached.lock().as_ref().filter(|optimized| Arc::ptr_eq(&optimized.catalog, catalog)).cloned()
+    }
+
+    /// The same for a statement's catalog, made if need be.
+    ///
+    /// # Errors
+    /// Those of binding.
+    pub(super) async fn optimize(&self, cx: &StatementContext) -> Result<Arc<Optimized>> {
         let catalog = cx.txn.catalog();
-        let cached = self.cached.lock().as_ref().filter(|(c, _)| Arc::ptr_eq(c, &catalog)).map(|(_, p)| p.clone());
-        let plan = match cached {
-            Some(plan) => plan,
+        let optimized = match self.optimized(&catalog) {
+            Some(optimized) => optimized,
             None => {
                 let Statement::Sql(ast) = self.statement.as_ref() else { return Err(Error::internal("not a query")) };
                 let mut ast = ast.as_ref().clone();
@@ -93,25 +108,12 @@ impl Bound {
                     type_parameters(&mut ast, &cx.param_types)?;
                 }
                 let plan = context::plan(&cx.state, ast).await?;
-                let plan = Arc::new(cx.engine.optimize(&cx.state, &plan)?);
-                *self.cached.lock() = Some((catalog, plan.clone()));
-                plan
+                let optimized = Optimized::new(catalog, cx.engine.optimize(&cx.state, &plan)?, self.param_types.len())?;
+                self.cached.lock().insert(optimized).clone()
             }
         };
-        if cx.params.is_empty() {
-            return Ok(plan.as_ref().clone());
-        }
-        let wanted = plan.get_parameter_fields().map_err(read::map_error)?;
-        let mut values = Vec::with_capacity(cx.params.len());
-        for (at, (value, ty)) in cx.params.iter().zip(cx.param_types.iter()).enumerate() {
-            let wanted = wanted.get(&format!("${}", at + 1)).and_then(Option::as_ref);
-            match parameter(value, ty, wanted)? {
-                Some(scalar) => values.push(ScalarAndMetadata::new(scalar, None)),
-                None => return self.plan_with_literals(cx).await,
-            }
-        }
-        let plan = plan.as_ref().clone().with_param_values(ParamValues::List(values)).map_err(read::map_error)?;
-        describe::literal_limits(plan).map_err(read::map_error)
+        optimized.compile(&cx.state, &*cx.cluster);
+        Ok(optimized)
     }
 
     /// The plan for these parameters alone.
@@ -122,20 +124,6 @@ impl Bound {
         let plan = context::plan(&cx.state, ast).await?;
         cx.engine.optimize(&cx.state, &plan)
     }
-}
-
-/// A parameter as the plan takes it; `None`: it would be rounded, and so compared with something else.
-fn parameter(value: &Value, ty: &SqlType, wanted: Option<&FieldRef>) -> Result<Option<ScalarValue>> {
-    let scalar = match value {
-        Value::Numeric(unscaled, scale) => ScalarValue::Decimal128(Some(*unscaled), 38, *scale),
-        _ => crate::rows::to_scalar(ty, value)?,
-    };
-    let Some(wanted) = wanted.map(|field| field.data_type()).filter(|wanted| scalar.data_type() != **wanted) else {
-        return Ok(Some(scalar));
-    };
-    let Ok(cast) = scalar.cast_to(wanted) else { return Ok(None) };
-    let same = cast.cast_to(&scalar.data_type()).is_ok_and(|back| back == scalar);
-    Ok(same.then_some(cast))
 }
 
 /// Whether a statement may run in a failed transaction.
@@ -212,13 +200,13 @@ impl Binder<'_> {
                             columns = columns_of(planned.plan.schema().as_arrow())?;
                             if !locks {
                                 let catalogs_alone = describe::reads_catalogs_alone(&planned.plan);
-                                let plan = Arc::new(self.engine.optimize(self.state, &planned.plan)?);
+                                let plan = self.engine.optimize(self.state, &planned.plan)?;
                                 // The branches of a UNION agree on their types only now.
                                 columns = columns_of(plan.schema().as_arrow())?;
                                 if catalogs_alone {
                                     describe::mark_oids(&mut columns);
                                 }
-                                cached = Some((self.catalog.clone(), plan));
+                                cached = Some(plan);
                             }
                             Kind::Query
                         }
@@ -277,6 +265,7 @@ impl Binder<'_> {
                 declared.or_else(|| inferred.get(&at).cloned()).unwrap_or(SqlType::Text)
             })
             .collect();
+        let cached = cached.map(|plan| Optimized::new(self.catalog.clone(), plan, count)).transpose()?;
         let oid_params = describe::oid_parameters(&statement);
         Ok((
             Bound {

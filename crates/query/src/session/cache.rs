@@ -5,10 +5,13 @@
 
 use super::SqlSession;
 use super::bound::{Bound, Kind};
+use super::cache_entry::{decode, encode, hash};
 use super::dependence::tells_time;
+use crate::clock;
 use crate::privileges::Identity;
 use atoll_model::{Catalog, CatalogVersion, Result, Row, SiteEngine, Value};
 use atoll_ports::cluster::{FragmentRef, Transaction, Version};
+use atoll_ports::services::CacheServer;
 use atoll_ports::session::{Execution, Prepared, ResultColumn};
 use atoll_ports::site::{Isolation, ReadConsistency};
 use datafusion::arrow::array::RecordBatch;
@@ -18,8 +21,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 use metrics::counter;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
 
 /// One answer takes at most this part of the cache.
 const LARGEST: u64 = 16;
@@ -28,9 +31,17 @@ const LARGEST: u64 = 16;
 const ALWAYS: usize = 1024;
 const EACH_FRAGMENT: usize = 64;
 
-/// A query as it was asked.
-#[derive(PartialEq, Eq, Hash)]
+/// A query that may be given an answer which is not older than `lives`.
 pub(super) struct Question {
+    key: Key,
+    lives: Duration,
+    /// The site that keeps answers in the place of this process, and what the question is there.
+    server: Option<(Arc<dyn CacheServer>, String)>,
+}
+
+/// A query as it was asked.
+#[derive(PartialEq, Eq, Hash, Debug)]
+struct Key {
     sql: Arc<str>,
     /// Types and values as they are shown, which differs where they do.
     params: String,
@@ -38,16 +49,17 @@ pub(super) struct Question {
     catalog: CatalogVersion,
 }
 
-struct Answer {
-    rows: Rows,
+pub(super) struct Answer {
+    pub(super) rows: Rows,
     /// What was read for it.
-    read: Vec<FragmentRef>,
-    versions: Vec<Version>,
-    made: Instant,
-    bytes: u64,
+    pub(super) read: Vec<FragmentRef>,
+    pub(super) versions: Vec<Version>,
+    /// Microseconds since 1970.
+    pub(super) made: i64,
+    pub(super) bytes: u64,
 }
 
-enum Rows {
+pub(super) enum Rows {
     Batches(SchemaRef, Vec<RecordBatch>),
     Values(Vec<Row>),
 }
@@ -66,8 +78,12 @@ pub(crate) type Lifetimes = Mutex<Option<(Arc<Catalog>, Option<Lifetime>)>>;
 
 /// The answers that are kept, the least recently used ones leaving first.
 pub(super) struct Cache {
-    answers: moka::sync::Cache<Question, Arc<Answer>>,
+    answers: moka::sync::Cache<Key, Arc<Answer>>,
     largest: u64,
+    /// Answers from before this time are not given.
+    cleared: AtomicI64,
+    /// Tells this run of the process from others.
+    run: u64,
     hits: AtomicU64,
     misses: AtomicU64,
 }
@@ -77,15 +93,23 @@ impl Cache {
     pub(super) fn new(capacity: u64) -> Self {
         let answers = moka::sync::Cache::builder()
             .max_capacity(capacity)
-            .weigher(|question: &Question, answer: &Arc<Answer>| {
+            .weigher(|question: &Key, answer: &Arc<Answer>| {
                 let known = question.sql.len() + question.params.len() + answer.read.len() * EACH_FRAGMENT;
                 u32::try_from(answer.bytes + (known + ALWAYS) as u64).unwrap_or(u32::MAX)
             })
             .build();
-        Cache { answers, largest: capacity / LARGEST, hits: AtomicU64::new(0), misses: AtomicU64::new(0) }
+        Cache {
+            answers,
+            largest: capacity / LARGEST,
+            cleared: AtomicI64::new(0),
+            run: rand::random(),
+            hits: AtomicU64::new(0),
+            misses: AtomicU64::new(0),
+        }
     }
 
     pub(super) fn clear(&self) {
+        self.cleared.store(clock::now(), Ordering::Relaxed);
         self.answers.invalidate_all();
     }
 
@@ -106,12 +130,21 @@ impl Cache {
         &self,
         question: &Question,
         txn: &dyn Transaction,
-        lives: Duration,
         columns: &[ResultColumn],
     ) -> Result<Option<Execution>> {
         txn.note_reads();
+        let found = match &question.server {
+            Some((server, text)) => {
+                let bytes = server.get(hash(text.as_bytes())).await;
+                bytes.and_then(|bytes| decode(text, &bytes, &txn.catalog())).map(Arc::new)
+            }
+            None => self.answers.get(&question.key),
+        };
         // Whoever has asked first may be content with older ones.
-        let found = self.answers.get(question).filter(|answer| answer.made.elapsed() < lives);
+        let found = found.filter(|answer| {
+            u128::from(clock::now().abs_diff(answer.made)) < question.lives.as_micros()
+                && answer.made > self.cleared.load(Ordering::Relaxed)
+        });
         if let Some(answer) = found
             && txn.versions(&answer.read).await?.as_ref() == Some(&answer.versions)
         {
@@ -148,7 +181,7 @@ impl Cache {
                 Execution::Batches { columns, schema, stream: given(batches).boxed(), tag }
             }
             Execution::Rows { columns, rows, tag } => {
-                let bytes = rows.iter().flatten().map(size).sum();
+                let bytes = rows.iter().flatten().map(Value::size).sum::<usize>() as u64;
                 if bytes <= self.largest {
                     self.insert(question, txn, Rows::Values(rows.clone()), bytes).await;
                 }
@@ -159,10 +192,13 @@ impl Cache {
     }
 
     async fn insert(&self, question: Question, txn: &dyn Transaction, rows: Rows, bytes: u64) {
-        let (made, read) = (Instant::now(), txn.noted_reads());
+        let (made, read) = (clock::now(), txn.noted_reads());
         // The statement has succeeded, whatever its sites say now.
-        if let Ok(Some(versions)) = txn.versions(&read).await {
-            self.answers.insert(question, Arc::new(Answer { rows, read, versions, made, bytes }));
+        let Ok(Some(versions)) = txn.versions(&read).await else { return };
+        let answer = Answer { rows, read, versions, made, bytes };
+        let Some((server, text)) = question.server else { return self.answers.insert(question.key, Arc::new(answer)) };
+        if let Some(bytes) = encode(&text, &answer) {
+            server.put(hash(text.as_bytes()), bytes, question.lives).await;
         }
     }
 }
@@ -171,26 +207,15 @@ fn given(batches: Vec<RecordBatch>) -> impl futures::Stream<Item = Result<Record
     stream::iter(batches.into_iter().map(Ok))
 }
 
-/// About how much memory a value takes.
-fn size(value: &Value) -> u64 {
-    let more = match value {
-        Value::Text(text) => text.len(),
-        Value::Bytea(bytes) => bytes.len(),
-        Value::Array(values) => return values.iter().map(size).sum::<u64>() + size_of::<Value>() as u64,
-        _ => 0,
-    };
-    (size_of::<Value>() + more) as u64
-}
-
 impl SqlSession {
-    /// A statement as a question to the cache, and how long its answer lives; `None`: it is none.
+    /// A statement as a question to the cache; `None`: it is none.
     pub(super) fn question(
         &self,
         txn: &dyn Transaction,
         bound: &Bound,
         prepared: &Prepared,
         params: &[Value],
-    ) -> Result<Option<(Question, Duration)>> {
+    ) -> Result<Option<Question>> {
         let own = self.settings.cache_ttl();
         let catalog = txn.catalog();
         let is_query = matches!(&bound.kind, Kind::Query) || matches!(&bound.kind, Kind::Keyed(plan) if plan.reads());
@@ -211,13 +236,19 @@ impl SqlSession {
         // An embedded site finds a row as fast as the cache.
         let is_quick = matches!(bound.kind, Kind::Keyed(_)) && !lifetime.asks_database;
         let Some(lives) = own.or(lifetime.of_tables).filter(|_| !is_quick) else { return Ok(None) };
-        let question = Question {
+        let key = Key {
             sql: prepared.sql.clone(),
             params: format!("{:?} {params:?}", bound.param_types),
             who: self.identity().clone(),
             catalog: catalog.version,
         };
-        Ok(Some((question, lives)))
+        let Some(site) = catalog.service_of(SiteEngine::Redis) else {
+            return Ok(Some(Question { key, lives, server: None }));
+        };
+        // Versions of what lies at databases are counted from the start of the process.
+        let run = lifetime.asks_database.then_some(self.engine.cache.run);
+        let text = format!("{} {} {run:?} {key:?}", env!("CARGO_PKG_VERSION"), key.who.zone.name());
+        Ok(Some(Question { key, lives, server: Some((self.engine.outside.services()?.cache(site)?, text)) }))
     }
 
     fn lifetime(&self, catalog: &Arc<Catalog>, bound: &Bound) -> Result<Option<Lifetime>> {

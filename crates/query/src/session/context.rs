@@ -171,8 +171,19 @@ impl StatementContext {
 
     async fn rows_of_ast(&self, state: &Arc<SessionState>, ast: Ast) -> Result<(SchemaRef, Vec<Row>)> {
         let plan = plan(state, ast).await?;
-        let plan = self.engine.optimize(state, &plan)?;
-        let (schema, mut stream) = self.execute_in(state, &plan).await?;
+        self.rows_of_plan(state, &self.engine.optimize(state, &plan)?).await
+    }
+
+    /// Runs an optimized plan and keeps its rows.
+    ///
+    /// # Errors
+    /// What it meets.
+    pub(crate) async fn rows_of_plan(
+        &self,
+        state: &Arc<SessionState>,
+        plan: &LogicalPlan,
+    ) -> Result<(SchemaRef, Vec<Row>)> {
+        let (schema, mut stream) = self.execute_in(state, plan).await?;
         let types = types_of(&schema)?;
         let mut rows = vec![];
         while let Some(batch) = stream.try_next().await? {

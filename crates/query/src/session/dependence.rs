@@ -67,6 +67,7 @@ fn see(
         Ok(name) => match (catalog.table(&name), catalog.view(&name)) {
             (Some(table), _) => {
                 found.tables.insert(table.id);
+                others |= catalog.at_broker(table.id).is_some();
             }
             (None, Some(view)) => {
                 if found.views.insert(view.id) {

@@ -3,24 +3,28 @@
 use super::activity::Sessions;
 use super::advisory::Advisory;
 use super::cache::Cache;
+use super::partials::Partials;
 use super::plans::Plans;
 use super::settings::Settings;
 use super::tallies::Tallies;
 use super::transaction::Current;
 use super::{SequenceValues, SqlSession};
+use crate::broker::Outside;
 use crate::jobs::{self, Jobs};
 use crate::privileges::{Authority, Identity};
 use crate::read::{Engine, Workspace};
 use async_trait::async_trait;
 use atoll_model::{Blob, Catalog, Error, ErrorKind, RelationId, Result};
 use atoll_ports::cluster::Cluster;
-use atoll_ports::objects::{ObjectStore, ObjectStores};
+use atoll_ports::objects::ObjectStore;
+use atoll_ports::services::Services;
 use atoll_ports::session::{Canceller, Credentials, Database, Notice, Objects, Session, Startup};
 use datafusion::execution::SessionState;
 use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tokio::runtime::Handle;
 
 /// Planner states kept: one for each catalog in use and kind of session.
 const MAX_STATES: u64 = 64;
@@ -45,8 +49,10 @@ type StateKey = (usize, bool, Identity);
 pub(crate) struct Shared {
     pub(crate) cluster: Arc<dyn Cluster>,
     pub(crate) jobs: Jobs,
-    /// Where blobs have their bytes.
-    objects: Option<Arc<dyn ObjectStores>>,
+    pub(crate) outside: Outside,
+    /// The threads for what takes longer.
+    pub(super) workers: OnceLock<Handle>,
+    pub(super) partials: Partials,
     pub(super) read: Arc<Engine>,
     pub(super) plans: Plans,
     pub(super) cache: Cache,
@@ -63,9 +69,9 @@ impl Shared {
     /// # Errors
     /// `NotSupported`, `InvalidParameterValue`, `UndefinedObject`.
     pub(crate) fn objects(&self, of: Objects<'_>) -> Result<Arc<dyn ObjectStore>> {
-        let Some(stores) = &self.objects else { return Err(Error::unsupported("blobs are not supported")) };
+        let services = self.outside.services()?;
         let catalog = self.cluster.catalog();
-        let known = catalog.object_store.as_deref();
+        let known = catalog.object_store();
         match of {
             Objects::At(None) if !self.cluster.nodes().is_empty() => {
                 // The other nodes would not find them.
@@ -73,10 +79,10 @@ impl Shared {
                     "CREATE SITE media ENGINE s3 OPTIONS (url 'https://host/bucket', access_key '…', secret_key '…')",
                 ))
             }
-            Objects::At(site) => stores.open(site),
-            Objects::Of(Blob { site: None, .. }) => stores.open(None),
+            Objects::At(site) => services.objects(site),
+            Objects::Of(Blob { site: None, .. }) => services.objects(None),
             Objects::Of(Blob { site: Some(name), .. }) => match known.filter(|site| site.name == *name) {
-                Some(site) => stores.open(Some(site)),
+                Some(site) => services.objects(Some(site)),
                 None => Err(Error::new(ErrorKind::UndefinedObject, format!("site \"{name}\" does not exist"))
                     .detail("It keeps the bytes of this blob.")),
             },
@@ -93,7 +99,9 @@ impl Shared {
         if let Some((_, state)) = self.states.get(&key) {
             return Ok(state);
         }
-        let state = Arc::new(self.read.session_state(catalog, show_hidden, session.identity())?);
+        let mut state = self.read.session_state(catalog, show_hidden, session.identity())?;
+        state.config_mut().set_extension(Arc::new(self.outside.clone()));
+        let state = Arc::new(state);
         self.states.insert(key, (catalog.clone(), state.clone()));
         Ok(state)
     }
@@ -153,28 +161,42 @@ impl Shared {
 pub struct SqlEngine(Arc<Shared>);
 
 impl SqlEngine {
-    /// An engine over a node, without blobs.
+    /// An engine over a node, without services.
     pub fn new(cluster: Arc<dyn Cluster>, workspace: Workspace, options: EngineOptions) -> Self {
-        Self::with_blobs(cluster, workspace, options, None)
+        Self::with_services(cluster, workspace, options, None)
     }
 
-    /// An engine over a node, and the places where blobs have their bytes.
-    pub fn with_blobs(
+    /// An engine over a node, and the sites that keep blobs, topics and answers.
+    pub fn with_services(
         cluster: Arc<dyn Cluster>,
         workspace: Workspace,
         options: EngineOptions,
-        objects: Option<Arc<dyn ObjectStores>>,
+        services: Option<Arc<dyn Services>>,
     ) -> Self {
         let read = Arc::new(Engine::new(cluster.clone(), workspace));
         let states = moka::sync::Cache::new(MAX_STATES);
         let (sessions, tallies) = (Sessions::default(), Tallies::default());
         let (plans, cache) = (Plans::new(options.plans), Cache::new(options.answers));
         let jobs = Jobs::default();
-        SqlEngine(Arc::new(Shared { cluster, jobs, objects, read, plans, cache, sessions, tallies, options, states }))
+        SqlEngine(Arc::new(Shared {
+            cluster,
+            jobs,
+            outside: Outside(services),
+            workers: OnceLock::new(),
+            partials: Partials::new(options.answers),
+            read,
+            plans,
+            cache,
+            sessions,
+            tallies,
+            options,
+            states,
+        }))
     }
 
     /// Begins what the engine does by itself, which ends with it. Needs a tokio runtime.
     pub fn begin(&self) {
+        self.0.workers.get_or_init(Handle::current);
         tokio::spawn(jobs::run(Arc::downgrade(&self.0)));
     }
 }

@@ -2,7 +2,9 @@
 
 use super::SqlSession;
 use super::bound::Bound as BoundStatement;
+use crate::broker::visible;
 use crate::dml;
+use crate::jobs::offsets::taken_by_another;
 use crate::pg::parse::{self, Statement};
 use crate::read;
 use crate::rows;
@@ -40,12 +42,12 @@ impl SqlSession {
         most: usize,
     ) -> Result<Vec<Event>> {
         let txn = self.begin_statement().await?;
-        let waiting = table(&txn, consumer.waiting)?;
+        let waiting = events_table(&txn, consumer.waiting)?;
         let mut found = vec![];
         for at in 0..waiting.fragments.len() {
             let lower = behind.map_or(Bound::Unbounded, |behind| Bound::Excluded(vec![id(behind)]));
             let range = KeyRange { lower, upper: Bound::Unbounded };
-            let rows = scan(&txn, &waiting, at, range, Some(most)).await?;
+            let rows = scan_rows(&txn, &waiting, at, range, Some(most)).await?;
             found.extend(rows.into_iter().flatten().filter_map(|value| match value {
                 Value::Text(id) => Some(Event { id, at }),
                 _ => None,
@@ -66,7 +68,7 @@ impl SqlSession {
         events: &[Event],
     ) -> Result<Arc<dyn TableProvider>> {
         let txn = self.begin_statement().await?;
-        let (topic, waiting) = (table(&txn, consumer.topic)?, table(&txn, consumer.waiting)?);
+        let (topic, waiting) = (events_table(&txn, consumer.topic)?, events_table(&txn, consumer.waiting)?);
         txn.lock_table(&waiting, TableLock::Write).await?;
         let mut by_fragment: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
         events.iter().for_each(|event| by_fragment.entry(event.at).or_default().push(&event.id));
@@ -77,7 +79,7 @@ impl SqlSession {
             let locked = txn.lock(&fragment, &keys, LockMode::Exclusive, LockWait::Wait).await?;
             let gone: Vec<RowChange> = locked.into_iter().filter_map(|l| l.row).map(RowChange::Delete).collect();
             if gone.len() != ids.len() {
-                return Err(Error::new(ErrorKind::SerializationFailure, "somebody else works on the same events"));
+                return Err(taken_by_another());
             }
             txn.write(&waiting, gone).await?;
             // They lie close together; what else lies there has been worked on, or will be.
@@ -86,9 +88,9 @@ impl SqlSession {
             let key = topic.key_positions();
             let ids: HashSet<&str> = ids.into_iter().collect();
             let is_one = |row: &Row| matches!(key.first().map(|at| &row[*at]), Some(Value::Text(id)) if ids.contains(id.as_str()));
-            taken.extend(scan(&txn, &topic, at, range, None).await?.into_iter().filter(is_one));
+            taken.extend(scan_rows(&txn, &topic, at, range, None).await?.into_iter().filter(is_one));
         }
-        rows_of(&topic, &taken)
+        relation_of(&topic, &taken)
     }
 
     /// Runs a statement of a consumer for events.
@@ -120,7 +122,7 @@ impl SqlSession {
         let catalog = txn.catalog();
         let topic = catalog.table(&consumer.topic).filter(|table| catalog.topics.contains_key(&table.id));
         let Some(topic) = topic else { return Ok(()) };
-        let (mark, nothing) = (txn.savepoint(), rows_of(topic, &[])?);
+        let (mark, nothing) = (txn.savepoint(), relation_of(topic, &Vec::<Row>::new())?);
         for statement in &consumer.statements {
             // Places in it are none in what the client has sent.
             self.run_for_events(statement, &topic.name, &nothing).await.map_err(Error::without_position)?;
@@ -129,7 +131,8 @@ impl SqlSession {
         Ok(())
     }
 
-    async fn begin_statement(&mut self) -> Result<Arc<dyn Transaction>> {
+    /// The transaction, for a statement that is made of calls to it.
+    pub(crate) async fn begin_statement(&mut self) -> Result<Arc<dyn Transaction>> {
         let txn = self.transaction()?;
         txn.begin_statement().await?;
         Ok(txn)
@@ -153,21 +156,22 @@ fn id(text: &str) -> Value {
     Value::Text(text.to_owned())
 }
 
-fn table(txn: &Arc<dyn Transaction>, id: RelationId) -> Result<Arc<Table>> {
+/// A topic, or a table of its consumer.
+pub(crate) fn events_table(txn: &Arc<dyn Transaction>, id: RelationId) -> Result<Arc<Table>> {
     let table = txn.catalog().tables.get(&id).cloned();
     table.ok_or_else(|| Error::new(ErrorKind::SerializationFailure, "the consumer was dropped meanwhile"))
 }
 
 /// Rows of a topic as a relation.
-fn rows_of(topic: &Table, events: &[Row]) -> Result<Arc<dyn TableProvider>> {
-    let schema = rows::schema_of(topic.columns.iter().map(|column| (column.name.as_str(), &column.ty)));
-    let types: Vec<SqlType> = topic.columns.iter().map(|column| column.ty.clone()).collect();
+pub(crate) fn relation_of(topic: &Table, events: &[impl AsRef<[Value]>]) -> Result<Arc<dyn TableProvider>> {
+    let schema = rows::schema_of(visible(topic).map(|column| (column.name.as_str(), &column.ty)));
+    let types: Vec<SqlType> = visible(topic).map(|column| column.ty.clone()).collect();
     let batch = rows::to_batch(&schema, &types, events)?;
     Ok(Arc::new(MemTable::try_new(schema, vec![vec![batch]]).map_err(read::map_error)?))
 }
 
 /// Whole rows of a part of a fragment.
-async fn scan(
+pub(crate) async fn scan_rows(
     txn: &Arc<dyn Transaction>,
     table: &Arc<Table>,
     at: usize,

@@ -2,14 +2,14 @@
 
 use super::SqlSession;
 use super::bound::Bound;
-use super::context::StatementContext;
+use super::context::{self, StatementContext};
 use super::utility::apply;
 use crate::clock;
 use crate::ddl::Step;
 use crate::dml;
 use crate::privileges;
 use atoll_model::{CatalogCommand, Error, ErrorKind, Result, Row, SqlType, Value};
-use atoll_ports::cluster::{TableLock, Transaction};
+use atoll_ports::cluster::{FragmentRef, TableLock, Transaction};
 use atoll_ports::session::Execution;
 use std::sync::Arc;
 
@@ -34,13 +34,28 @@ impl SqlSession {
         let found = if with_data {
             let owner = catalog.owner_of(table.id);
             privileges::may_read(&view.query, &self.footing(catalog.clone()), owner)?;
-            self.context_of(&cx.txn, bound, owner)?.query_rows(&view.query).await?
+            let cx = self.context_of(&cx.txn, bound, owner)?;
+            self.rows_of_view(&cx, &view.query).await?
         } else {
             (vec![], vec![])
         };
         apply(&cx.txn, command, &self.identity().current_user).await?;
         fill(cx, name, found).await?;
         Ok(Execution::Done { tag: "REFRESH MATERIALIZED VIEW", rows: None })
+    }
+
+    /// What a view's query gives. Of its aggregates, only fragments that have changed are read.
+    async fn rows_of_view(&mut self, cx: &StatementContext, query: &str) -> Result<(Vec<SqlType>, Vec<Row>)> {
+        let (catalog, ast) = (cx.txn.catalog(), super::sql::parse_one(query)?);
+        let Some(on) = self.dependence(&catalog, &ast)? else { return cx.query_rows(query).await };
+        // All snapshots are taken together, though the fragments are read one after the other.
+        for table in on.tables.iter().filter_map(|id| catalog.tables.get(id)) {
+            (0..table.fragments.len())
+                .for_each(|at| _ = cx.txn.site_for_read(&FragmentRef { table: table.clone(), at }));
+        }
+        let plan = cx.engine.optimize(&cx.state, &context::plan(&cx.state, ast).await?)?;
+        let (schema, rows) = cx.rows_of_plan(&cx.state, &self.engine.partials.put_into(cx, plan).await?).await?;
+        Ok((context::types_of(&schema)?, rows))
     }
 
     /// A statement's context in which functions and views, too, see another role at work: nobody's query does more for whoever refreshes it.

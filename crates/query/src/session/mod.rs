@@ -10,6 +10,7 @@ mod answers;
 pub(crate) mod blobs;
 mod bound;
 mod cache;
+mod cache_entry;
 mod change;
 mod constants;
 pub(crate) mod context;
@@ -26,8 +27,11 @@ pub(crate) mod locking;
 mod materialized;
 mod moves;
 pub(crate) mod names;
+mod optimized;
+mod partials;
 mod plans;
 mod preparing;
+mod query;
 mod role;
 pub(crate) mod settings;
 mod shared;
@@ -39,7 +43,7 @@ mod verify;
 
 pub(crate) use engine::Shared;
 pub use engine::{EngineOptions, SqlEngine};
-pub(crate) use events::Event;
+pub(crate) use events::{Event, events_table, relation_of, scan_rows};
 
 use crate::dml;
 use crate::keyed;
@@ -50,20 +54,16 @@ use async_trait::async_trait;
 use atoll_model::{Blob, Catalog, Error, ErrorKind, MAX_SECOND_DIGITS, Outcome, Result, Site, SqlType, Value, Zone};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{
-    BatchStream, Canceller, Execution, KeptAnswer, Notice, Parsed, Prepared, RequestKey, ResultColumn, Session,
-    TransactionStatus,
+    Canceller, Execution, KeptAnswer, Notice, Parsed, Prepared, RequestKey, ResultColumn, Session, TransactionStatus,
 };
 use atoll_ports::site::{BranchOptions, Isolation};
 use bound::{Bound, Kind};
 use constants::Instance;
 use context::{SequenceValues, StatementContext};
 use datafusion::sql::sqlparser::ast::Statement as Ast;
-use futures::StreamExt;
 use listed::Named;
 use parking_lot::Mutex;
-use preparing::same_columns;
 use settings::Settings;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use transaction::Current;
@@ -295,10 +295,10 @@ impl SqlSession {
             again = Box::pin(self.bind_again(txn, prepared, bound)).await?;
             bound = &again;
         }
-        if keeps_answers && let Some((question, lives)) = self.question(&**txn, bound, prepared, params)? {
+        if keeps_answers && let Some(question) = self.question(&**txn, bound, prepared, params)? {
             let engine = self.engine.clone();
             return Box::pin(async move {
-                match engine.cache.find(&question, &**txn, lives, &prepared.columns).await? {
+                match engine.cache.find(&question, &**txn, &prepared.columns).await? {
                     Some(answer) => Ok(answer),
                     None => {
                         let found = self.run_kind(txn, bound, prepared, params).await?;
@@ -353,67 +353,16 @@ impl SqlSession {
         }
     }
 
-    async fn query(
-        &mut self,
-        txn: &Arc<dyn Transaction>,
-        bound: &Arc<Bound>,
-        prepared: &Arc<Prepared>,
-        params: Vec<Value>,
-    ) -> Result<Execution> {
-        let cx = self.context(txn, bound, params)?;
-        let plan = if bound.locks || bound.shares {
-            let Statement::Sql(ast) = bound.statement.as_ref() else { return Err(Error::internal("not a query")) };
-            let mut ast = ast.as_ref().clone();
-            dml::params::substitute(&mut ast, &cx.param_types, &cx.params)?;
-            locking::settle_subqueries(&cx, &mut ast).await?;
-            shared::settle(&cx, &mut ast).await?;
-            if let Ast::Query(query) = &ast
-                && !query.locks.is_empty()
-            {
-                let (_, rows) = locking::run(&cx, query).await?;
-                return Ok(Execution::Rows { columns: prepared.columns.clone(), rows, tag: "SELECT" });
-            }
-            let plan = context::plan(&cx.state, ast).await?;
-            cx.engine.optimize(&cx.state, &plan)?
-        } else {
-            bound.plan(&cx).await?
-        };
-        let (schema, stream) = cx.execute(&plan).await?;
-        same_columns(prepared, context::types_of(&schema)?.iter())?;
-        let mut stream = self.guard(stream).peekable();
-        // Before the client has seen anything, a statement can still be run again.
-        if let Some(Err(error)) = Pin::new(&mut stream).next_if(Result::is_err).await {
-            return Err(error);
-        }
-        let columns = prepared.columns.clone();
-        Ok(Execution::Batches { columns, schema, stream: stream.boxed(), tag: "SELECT" })
-    }
-
-    /// Ends a stream when the user cancels or `statement_timeout` passes.
-    fn guard(&self, stream: BatchStream) -> BatchStream {
-        let canceller = self.canceller.clone();
-        let timeout = self.settings.statement_timeout();
-        let stop = async move {
-            tokio::select! {
-                () = canceller.cancelled() => context::cancelled(),
-                () = deadline(timeout) => timed_out(),
-            }
-        };
-        futures::stream::unfold((stream, Box::pin(stop), false), |(mut stream, mut stop, ended)| async move {
-            if ended {
-                return None;
-            }
-            tokio::select! {
-                biased;
-                error = &mut stop => Some((Err(error), (stream, stop, true))),
-                item = stream.next() => item.map(|i| { let ended = i.is_err(); (i, (stream, stop, ended)) }),
-            }
-        })
-        .boxed()
-    }
-
     /// Commits what is open. False: it had failed and was rolled back.
     async fn commit(&mut self) -> Result<bool> {
+        if let Some(txn) = self.current.txn().filter(|_| !self.current.is_failed())
+            && let Some((topic, events)) = txn.take_outgoing()
+        {
+            let sent = Box::pin(self.engine.outside.send(&**txn, &topic, events)).await;
+            // It has written nothing else, and so needs no commit, which could still fail.
+            self.current.rollback();
+            return sent.map(|()| true);
+        }
         let has_events = self.current.txn().is_some_and(|txn| txn.has_events());
         let committed = self.current.commit().await;
         if has_events && matches!(committed, Ok(true)) {
@@ -507,6 +456,10 @@ impl Session for SqlSession {
         self.cursors.is_empty()
             && match &bound.kind {
                 Kind::Keyed(plan) => bound.who == *self.identity() && plan.is_of(&self.catalog()),
+                Kind::Query => {
+                    let optimized = bound.optimized(&self.catalog()).filter(|_| self.settings.small_plans());
+                    bound.who == *self.identity() && optimized.is_some_and(|o| o.small().is_some_and(|s| s.is_brief()))
+                }
                 Kind::Control => control::is_brief(&bound.statement),
                 Kind::Change => bound.who == *self.identity() && dml::is_brief(&bound.statement, &self.catalog()),
                 _ => false,

@@ -32,10 +32,11 @@ const REPORTED: [&str; 13] = [
 ];
 
 /// (name, default): what may be set and changes nothing, or is looked at by this module.
-const KNOWN: [(&str, &str); 61] = [
+const KNOWN: [(&str, &str); 62] = [
     ("application_name", ""),
     ("atoll.cache_ttl", "tables"),
     ("atoll.read_consistency", "cluster"),
+    ("atoll.small_plans", "on"),
     ("bytea_output", "hex"),
     ("check_function_bodies", "on"),
     ("client_encoding", "UTF8"),
@@ -147,6 +148,7 @@ struct Effective {
     synchronous_commit: bool,
     read_consistency: ReadConsistency,
     cache_ttl: Option<Duration>,
+    small_plans: bool,
 }
 
 impl Effective {
@@ -162,6 +164,7 @@ impl Effective {
                 "site" => ReadConsistency::Site,
                 _ => ReadConsistency::Cluster,
             },
+            small_plans: values["atoll.small_plans"] == "on",
             cache_ttl: duration(&values["atoll.cache_ttl"]),
         }
     }
@@ -360,6 +363,7 @@ impl Settings {
             "bytea_output" => only(&["hex"]),
             "standard_conforming_strings" => only(&["on", "true", "1", "yes"]).map(|_| "on".into()),
             "atoll.cache_ttl" if lower == "tables" => Ok(lower),
+            "atoll.small_plans" => only(&["on", "off"]).map(|_| lower.clone()),
             "atoll.read_consistency" => only(&["site", "cluster"]).map(|_| lower.clone()),
             "default_transaction_isolation" | "transaction_isolation" => {
                 isolation(&lower).map(|_| lower.clone()).ok_or_else(invalid)
@@ -473,6 +477,11 @@ impl Settings {
     /// For how long answers are kept; zero: none are given or kept; `None`: as the tables say.
     pub(crate) fn cache_ttl(&self) -> Option<Duration> {
         self.effective.cache_ttl
+    }
+
+    /// Whether queries over few rows may run without the planner.
+    pub(crate) fn small_plans(&self) -> bool {
+        self.effective.small_plans
     }
 
     /// Whether commits wait for the disk.

@@ -92,10 +92,11 @@ impl SqlSession {
         for step in definition.steps {
             match step {
                 Step::Apply(command) => {
-                    apply(txn, command, &who.current_user).await?;
+                    apply(txn, command.clone(), &who.current_user).await?;
                     if std::mem::take(&mut first) {
                         self.check_again(&commands, &checked, &who)?;
                     }
+                    self.engine.outside.prepare(&txn.catalog(), &command).await?;
                 }
                 Step::Check { of, sql, error } => {
                     let catalog = txn.catalog();

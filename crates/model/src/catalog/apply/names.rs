@@ -106,10 +106,14 @@ impl Catalog {
         }
     }
 
-    pub(super) fn site_named(&self, name: &str) -> Result<SiteId> {
+    /// The site of that name, which has to be one for tables.
+    ///
+    /// # Errors
+    /// `UndefinedObject`, `WrongObjectType`.
+    pub fn site_named(&self, name: &str) -> Result<SiteId> {
         self.site(name).map(|s| s.id).ok_or_else(|| {
-            if self.object_store.as_ref().is_some_and(|site| site.name == name) {
-                return Error::new(ErrorKind::WrongObjectType, format!("site \"{name}\" keeps blobs, and no tables"));
+            if let Some(kept) = self.service(name).and_then(|site| site.engine.keeps()) {
+                return Error::new(ErrorKind::WrongObjectType, format!("site \"{name}\" keeps {kept}, and no tables"));
             }
             Error::new(ErrorKind::UndefinedObject, format!("site \"{name}\" does not exist"))
                 .hint("Make it with CREATE SITE.")

@@ -2,23 +2,62 @@
 
 use super::dependencies::needed;
 use super::{limits, names};
-use crate::catalog::{Catalog, Consumer, ConsumerDefinition, NewTable, Table, Topic};
+use crate::catalog::{BrokerTopic, Catalog, Consumer, ConsumerDefinition, NewTable, Table, Topic};
 use crate::{Error, ErrorKind, RelationId, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Catalog {
-    pub(super) fn create_topic(&mut self, new: &NewTable, retention: Option<u64>) -> Result<()> {
+    pub(super) fn create_topic(
+        &mut self,
+        new: &NewTable,
+        retention: Option<u64>,
+        broker: Option<&BrokerTopic>,
+    ) -> Result<()> {
         self.create_table(new)?;
         let id = self.table_named(&new.name)?.id;
-        self.topics.insert(id, Topic { retention, waiting: vec![] });
+        self.topics.insert(id, Topic { retention, waiting: vec![], broker: broker.cloned() });
         Ok(())
     }
 
     pub(super) fn set_retention(&mut self, topic: &str, retention: Option<u64>) -> Result<()> {
         let id = self.topic_named(topic)?.id;
+        if self.at_broker(id).is_some() {
+            return Err(Error::unsupported(format!("the retention of topic \"{topic}\" is its broker's"))
+                .hint("Change retention.ms with the broker's own tools."));
+        }
         self.topics.entry(id).or_default().retention = retention;
         Ok(())
+    }
+
+    /// Refuses what a command has made of topics at brokers that only a table with rows can have.
+    pub(super) fn check_topics_at_brokers(&self, before: &Catalog) -> Result<()> {
+        for (table, at) in self.topics.iter().filter_map(|(id, topic)| self.tables.get(id).zip(topic.broker.as_ref())) {
+            let first = |table: &Table| table.fragments.first().map(|fragment| fragment.id);
+            let what = if table.primary_key.is_some() || !table.indexes.is_empty() || !table.foreign_keys.is_empty() {
+                "have keys or indexes"
+            } else if at.key.iter().any(|column| table.position_of(column).is_none()) {
+                "be without a column of its partition key"
+            } else if before.tables.get(&table.id).is_some_and(|old| first(old) != first(table)) {
+                "be emptied"
+            } else if self.service(&at.site).is_none() {
+                "be without its site"
+            } else {
+                continue;
+            };
+            return Err(Error::unsupported(format!("topic \"{}\" is at a broker, and cannot {what}", table.name)));
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_no_topics_at(&self, site: &str) -> Result<()> {
+        let there = self.tables.values().filter(|table| self.at_broker(table.id).is_some_and(|at| at.site == site));
+        let lines: Vec<String> = there.map(|table| format!("topic {} is at site {site}", table.name)).collect();
+        if lines.is_empty() {
+            Ok(())
+        } else {
+            Err(needed(&format!("site {site}"), &lines).hint("Drop these topics first."))
+        }
     }
 
     fn topic_named(&self, name: &str) -> Result<Arc<Table>> {
@@ -60,11 +99,14 @@ impl Catalog {
             None => {
                 limits::check("consumers", self.consumers.len(), limits::CONSUMERS)?;
                 let mut made = vec![];
-                for table in definition.tables() {
+                let at_broker = self.at_broker(topic.id).is_some();
+                for table in if at_broker { definition.tables_of_records() } else { definition.tables() } {
                     self.create_table(&table)?;
                     made.push(self.table_named(&table.name)?.id);
                 }
-                self.topics.entry(topic.id).or_default().waiting.push(made[0]);
+                if !at_broker {
+                    self.topics.entry(topic.id).or_default().waiting.push(made[0]);
+                }
                 (RelationId(self.fresh_id()?), made[0], made[1])
             }
         };

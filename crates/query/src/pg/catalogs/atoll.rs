@@ -11,7 +11,7 @@ pub(super) fn tables() -> Vec<Definition> {
             s.catalog
                 .sites
                 .values()
-                .chain(&s.catalog.object_store)
+                .chain(s.catalog.services.values())
                 .map(|site| {
                     let here = s
                         .catalog

@@ -3,6 +3,7 @@
 use super::relations::size;
 use super::table::{Asking, Definition, asked, maybe, o, t, table, time};
 use crate::clock;
+use crate::jobs::offsets;
 use crate::pg::functions::definitions::quote_ident;
 use crate::pg::uuids;
 use crate::rows;
@@ -14,17 +15,25 @@ use std::sync::Arc;
 
 pub(super) fn tables() -> Vec<Definition> {
     vec![
-        table("topics", "topic_id:o name:t owner:t events:l bytes:l retention_seconds:l", |s| {
-            let topics = s.catalog.topics.iter().filter_map(|(id, topic)| Some((s.catalog.tables.get(id)?, topic)));
-            topics
-                .map(|(table, topic)| {
-                    let (events, bytes, _) = size(s, table);
-                    let retention = topic.retention.map_or(Value::Null, rows::number);
-                    let owner = t(s.catalog.owner_of(table.id));
-                    vec![o(table.id.0), t(&table.name), owner, Value::Int8(events), Value::Int8(bytes), retention]
-                })
-                .collect()
-        }),
+        table(
+            "topics",
+            "topic_id:o name:t owner:t events:l bytes:l retention_seconds:l broker:t name_at_broker:t",
+            |s| {
+                let topics = s.catalog.topics.iter().filter_map(|(id, topic)| Some((s.catalog.tables.get(id)?, topic)));
+                topics
+                    .map(|(table, topic)| {
+                        let (events, bytes, _) = size(s, table);
+                        let retention = topic.retention.map_or(Value::Null, rows::number);
+                        let owner = t(s.catalog.owner_of(table.id));
+                        let [events, bytes, broker, there] = match &topic.broker {
+                            Some(at) => [Value::Null, Value::Null, t(&at.site), t(&at.name)],
+                            None => [Value::Int8(events), Value::Int8(bytes), Value::Null, Value::Null],
+                        };
+                        vec![o(table.id.0), t(&table.name), owner, events, bytes, retention, broker, there]
+                    })
+                    .collect()
+            },
+        ),
         table("materialized_views", "view_id:o name:t owner:t rows:l refresh_seconds:l as_of:z last_error:t", |s| {
             let views = s.catalog.materialized.iter().filter_map(|(id, view)| Some((s.catalog.tables.get(id)?, view)));
             views
@@ -66,16 +75,17 @@ async fn row(asking: &Asking, catalog: &Catalog, consumer: &Consumer) -> Row {
         });
         rows::number(fragments.sum())
     };
-    let oldest = match catalog.tables.get(&consumer.waiting) {
-        Some(waiting) => first_of(&asking.cluster, waiting).await,
-        None => None,
-    };
-    let (waiting, lag) = match &oldest {
-        None => (Value::Int8(0), Value::Float8(0.0)),
-        Some(id) => {
-            let age = uuids::time_of(id).map(|time| (clock::now() - time).max(0) as f64 / 1e6);
-            (count(consumer.waiting), age.map_or(Value::Null, Value::Float8))
+    let (waiting, lag) = match catalog.tables.get(&consumer.waiting) {
+        Some(waiting) if catalog.at_broker(consumer.topic).is_none() => {
+            match first_of(&asking.cluster, waiting).await {
+                Some(id) => (count(consumer.waiting), uuids::time_of(&id).map(clock::seconds_since)),
+                None => (Value::Int8(0), Some(0.0)),
+            }
         }
+        _ => match backlog(&asking.cluster, consumer).await {
+            Some((waiting, since)) => (rows::number(waiting), Some(since.map_or(0.0, clock::seconds_since))),
+            None => (Value::Null, None),
+        },
     };
     let definition = &consumer.definition;
     vec![
@@ -84,11 +94,19 @@ async fn row(asking: &Asking, catalog: &Catalog, consumer: &Consumer) -> Row {
         t(&definition.topic),
         t(catalog.owner_of(consumer.waiting)),
         waiting,
-        lag,
+        lag.map_or(Value::Null, Value::Float8),
         count(consumer.rejected),
         maybe(asking.session.as_ref().and_then(|session| session.trouble_of(consumer.waiting))),
         t(shown(definition)),
     ]
+}
+
+/// As [`offsets::backlog`]; `None`: that is not known.
+async fn backlog(cluster: &Arc<dyn Cluster>, consumer: &Consumer) -> Option<(u64, Option<i64>)> {
+    let txn = cluster.begin(BranchOptions { read_only: true, ..BranchOptions::default() });
+    txn.begin_statement().await.ok()?;
+    let positions = offsets::read(&txn, consumer).await.ok().filter(|positions| !positions.is_empty())?;
+    Some(offsets::backlog(&positions))
 }
 
 /// The least key of a table of events; `None`, too, when a site does not answer.

@@ -220,7 +220,7 @@ fn joined(name: &'static str, ty: SqlType, between: &'static str) -> Scalar {
 }
 
 /// A value as PostgreSQL's `to_json` writes it: arrays without blanks, json as it was given.
-fn json_text(ty: &SqlType, value: &Value, zone: &Zone) -> Result<String> {
+pub(crate) fn json_text(ty: &SqlType, value: &Value, zone: &Zone) -> Result<String> {
     Ok(match (ty, value) {
         (_, Value::Null) => "null".into(),
         (SqlType::Json | SqlType::Jsonb, value) => text(value).to_owned(),
@@ -354,7 +354,7 @@ fn as_text(json: &Json) -> Option<&str> {
 }
 
 /// A part by itself as text: a string without quotes, null as NULL.
-fn alone(part: &str) -> Result<Value> {
+pub(crate) fn alone(part: &str) -> Result<Value> {
     Ok(match part {
         "null" => Value::Null,
         part if part.starts_with('"') => match Json::parse(part)? {

@@ -30,6 +30,7 @@ mod vectors;
 
 pub(crate) use vectors::{OID, VECTOR, VectorArrays, is_vector, vectors_as_text};
 
+pub(crate) use json::{alone as json_alone, json_text};
 pub use session::{SessionAccess, SessionHooks, expression_asks_session, plan_asks_session};
 
 pub(crate) use advisory::{AdvisoryCall, AdvisoryScope};

@@ -283,12 +283,14 @@ pub struct CreateConsumer {
 }
 
 /// What ALTER CONSUMER does.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Again {
     /// RETRY: the events that it could not work on wait again.
     Rejected,
     /// RESTART: all events of the topic wait again.
     All,
+    /// SEEK: in these partitions of a broker, the records from these offsets on wait.
+    From(Vec<(u64, u64)>),
 }
 
 /// A column that becomes an identity.

@@ -1,6 +1,6 @@
 //! The productions about topics and their consumers.
 
-use super::grammar::{Parsed, expect, name, options, skip};
+use super::grammar::{Parsed, eat, expect, name, options, skip};
 use super::statement::{Again, CreateConsumer, Statement};
 use super::stored::{self, statements};
 use super::{DIALECT, MAX_NESTING};
@@ -51,16 +51,24 @@ pub(super) fn create_consumer(p: &mut Parser<'_>) -> Parsed<Statement> {
     Ok(Statement::CreateConsumer(Box::new(CreateConsumer { name: consumer, topic, body, replace })))
 }
 
-/// `ALTER CONSUMER name RETRY | RESTART`
+/// `ALTER CONSUMER name RETRY | RESTART | SEEK PARTITION number TO offset, …`
 pub(super) fn alter_consumer(p: &mut Parser<'_>) -> Parsed<Statement> {
     skip(p, 2);
     let name = fold(&p.parse_identifier()?);
-    let again = match super::grammar::word_here(p).as_str() {
-        "RETRY" => Again::Rejected,
-        "RESTART" => Again::All,
-        _ => return p.expected("RETRY or RESTART", p.peek_token()),
+    let again = if eat(p, "RETRY") {
+        Again::Rejected
+    } else if eat(p, "RESTART") {
+        Again::All
+    } else if eat(p, "SEEK") {
+        Again::From(p.parse_comma_separated(|p| {
+            expect(p, "PARTITION")?;
+            let partition = p.parse_literal_uint()?;
+            expect(p, "TO")?;
+            Ok((partition, p.parse_literal_uint()?))
+        })?)
+    } else {
+        return p.expected("RETRY, RESTART or SEEK", p.peek_token());
     };
-    skip(p, 1);
     Ok(Statement::AlterConsumer { name, again })
 }
 

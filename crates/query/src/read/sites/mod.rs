@@ -18,6 +18,7 @@ mod spread;
 pub(super) use narrow::{SEMIJOIN_BYTES, SEMIJOIN_VALUES};
 pub(crate) use scan::SiteQueryExec;
 pub(super) use scan::shown;
+pub(super) use spread::{asks, combined, partial_of};
 
 use super::access::Access;
 use super::localize::table_of;

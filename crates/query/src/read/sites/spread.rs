@@ -122,7 +122,7 @@ pub(super) fn rows(limit: &Limit) -> Option<i64> {
 }
 
 /// Whether a node asks a subquery, or a function that must be called once.
-fn asks(node: &LogicalPlan) -> bool {
+pub(crate) fn asks(node: &LogicalPlan) -> bool {
     node.expressions().iter().any(|e| {
         crate::read::apply::has_subquery(e)
             || e.is_volatile()
@@ -184,7 +184,17 @@ impl Parts {
 /// whole.
 fn in_two_phases(aggregate: &Aggregate, inputs: &[Arc<LogicalPlan>]) -> Result<Option<LogicalPlan>> {
     let Some(parts) = all_parts(aggregate) else { return Ok(None) };
-    let partial = each(inputs, |input| partial(aggregate, &parts, input))?;
+    combined(aggregate, each(inputs, |input| partial(aggregate, &parts, input))?)
+}
+
+/// The first of these phases, over the aggregate's own input.
+pub(crate) fn partial_of(aggregate: &Aggregate) -> Result<Option<LogicalPlan>> {
+    all_parts(aggregate).map(|parts| partial(aggregate, &parts, aggregate.input.clone())).transpose()
+}
+
+/// The second, over results of the first.
+pub(crate) fn combined(aggregate: &Aggregate, partial: LogicalPlan) -> Result<Option<LogicalPlan>> {
+    let Some(parts) = all_parts(aggregate) else { return Ok(None) };
     let columns = columns(&partial);
     let (groups, values) = columns.split_at(aggregate.group_expr.len());
     let combine = parts.iter().flat_map(|p| &p.combine).zip(values).map(|(combine, value)| combine(value.clone()));

@@ -4,7 +4,11 @@ use super::*;
 
 fn topic(name: &str) -> CatalogCommand {
     let table = with(table(name, "user_id text, event_id uuid key"), NewFragmentation::Hash(vec!["user_id".into()]));
-    CatalogCommand::CreateTopic { table: Box::new(NewTable { fragments: Some(2), ..table }), retention: Some(60) }
+    CatalogCommand::CreateTopic {
+        table: Box::new(NewTable { fragments: Some(2), ..table }),
+        retention: Some(60),
+        broker: None,
+    }
 }
 
 fn consumer(name: &str, topic: &str, needs: &[&str], replace: bool) -> CatalogCommand {

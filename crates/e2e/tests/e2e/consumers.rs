@@ -2,7 +2,7 @@
 //!
 //! `ATOLL_EVENTS_SECONDS` bounds the time of the crashes.
 
-use atoll_e2e::asking::{connect, refused, rows, run};
+use atoll_e2e::asking::{becomes, connect, refused, rows, run};
 use atoll_e2e::budget;
 use atoll_e2e::mariadb::MariaDb;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
@@ -10,22 +10,6 @@ use atoll_e2e::wire::Client;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-
-const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Asks until a query gives this.
-#[track_caller]
-fn becomes(client: &mut Client, query: &str, expected: &[&str]) {
-    let began = Instant::now();
-    loop {
-        let found = rows(client, query);
-        if found == expected {
-            return;
-        }
-        assert!(began.elapsed() < PATIENCE, "{query}: {found:?}, not {expected:?}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
 
 #[test]
 fn events_are_worked_on_as_they_come() {
@@ -279,4 +263,37 @@ fn each_event_counts_once_over_crashes_of_everything() {
     assert!(invented.is_empty(), "from nowhere: {invented:?}");
     println!("{round} crashes, {} events, all there after {:?}", done.len(), began.elapsed());
     assert!(sure.len() > 100, "hardly any load: {} events", sure.len());
+}
+
+#[test]
+fn a_refresh_reads_the_fragments_that_have_changed() {
+    const READ: &str = "atoll_refresh_fragments_total{outcome=\"read\"}";
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, n int, price numeric(8,2)) WITH (fragments = 8)");
+    run(&mut client, "INSERT INTO t SELECT i, nullif(i % 50, 7), i / 4.0 FROM generate_series(1, 5000) g(i)");
+    let query = "SELECT n % 3 AS k, count(*) AS rows, sum(n) AS total, round(avg(price), 2)::text AS mean, max(id) AS last \
+                 FROM t WHERE id > 2 GROUP BY 1";
+    run(&mut client, &format!("CREATE MATERIALIZED VIEW v AS {query} WITH NO DATA"));
+    for (change, fragments) in [
+        ("SELECT 1", 8.0),
+        ("SELECT 1", 0.0),
+        ("UPDATE t SET n = 1000 WHERE id = 17", 1.0),
+        ("DELETE FROM t WHERE id = 5000", 1.0),
+        ("TRUNCATE t", 8.0),
+        ("INSERT INTO t VALUES (3, NULL, NULL)", 1.0),
+        // What a transaction has written itself is in no version.
+        ("BEGIN; INSERT INTO t VALUES (4, 1, 1)", 0.0),
+        ("ROLLBACK", 0.0),
+    ] {
+        let before = atoll.metric(READ);
+        run(&mut client, change);
+        run(&mut client, "REFRESH MATERIALIZED VIEW v");
+        assert_eq!(
+            rows(&mut client, "SELECT * FROM v ORDER BY 1"),
+            rows(&mut client, &format!("{query} ORDER BY 1")),
+            "{change}"
+        );
+        assert_eq!(atoll.metric(READ) - before, fragments, "{change}");
+    }
 }

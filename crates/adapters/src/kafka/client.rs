@@ -1,0 +1,123 @@
+//! What all of librdkafka's clients need: errors that name their cause, and threads on which they may block.
+
+use atoll_model::{Error, ErrorKind, Result};
+use parking_lot::Mutex;
+use rdkafka::ClientContext;
+use rdkafka::config::RDKafkaLogLevel;
+use rdkafka::consumer::ConsumerContext;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long a broker may take to answer.
+pub(super) const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Hears why connections fail: a request only says that it was not answered.
+#[derive(Clone)]
+pub(super) struct Context {
+    site: Arc<str>,
+    last: Arc<Mutex<Option<Failure>>>,
+}
+
+#[derive(Clone)]
+struct Failure {
+    at: Instant,
+    code: Code,
+    reason: String,
+}
+
+impl Context {
+    pub(super) fn new(site: &str) -> Context {
+        Context { site: site.into(), last: Arc::default() }
+    }
+
+    /// Whether a connection has failed since a moment.
+    pub(super) fn has_failed_since(&self, since: Instant) -> bool {
+        self.last.lock().as_ref().is_some_and(|failure| failure.at >= since)
+    }
+
+    /// Atoll's error for one of the library about a topic.
+    pub(super) fn explain(&self, topic: &str, error: &KafkaError) -> Error {
+        let site = &self.site;
+        let (kind, why) = match error.rdkafka_error_code() {
+            Some(Code::UnknownTopic | Code::UnknownTopicOrPartition | Code::UnknownPartition) => {
+                return Error::new(ErrorKind::UndefinedObject, format!("site \"{site}\" has no topic \"{topic}\""));
+            }
+            Some(Code::AutoOffsetReset | Code::OffsetOutOfRange) => {
+                (ErrorKind::NotInPrerequisiteState, "records are gone that were not read".to_owned())
+            }
+            Some(code @ (Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed)) => {
+                (ErrorKind::InsufficientPrivilege, code.to_string())
+            }
+            Some(code @ Code::MessageSizeTooLarge) => (ErrorKind::ProgramLimit, code.to_string()),
+            // The library tells of the same failure twice a minute.
+            _ => match self.last.lock().clone().filter(|failure| failure.at.elapsed() < Duration::from_secs(40)) {
+                Some(Failure { code: Code::Authentication, reason, .. }) => (ErrorKind::InvalidPassword, reason),
+                Some(Failure { reason, .. }) => (ErrorKind::SiteUnavailable, reason),
+                None => (ErrorKind::SiteUnavailable, error.to_string()),
+            },
+        };
+        // What follows are states and times of the connection, which make each message a new one.
+        let why = why.split(" (after ").next().unwrap_or_default();
+        Error::new(kind, format!("topic \"{topic}\" at site \"{site}\": {why}"))
+    }
+}
+
+impl ClientContext for Context {
+    fn log(&self, _: RDKafkaLogLevel, facility: &str, text: &str) {
+        tracing::debug!(site = &*self.site, facility, "{text}");
+    }
+
+    fn error(&self, error: KafkaError, reason: &str) {
+        if let Some(code @ (Code::BrokerTransportFailure | Code::Resolve | Code::Authentication | Code::SSL)) =
+            error.rdkafka_error_code()
+        {
+            *self.last.lock() = Some(Failure { at: Instant::now(), code, reason: reason.to_owned() });
+        }
+    }
+}
+
+impl ConsumerContext for Context {}
+
+/// A client that is closed on a thread of its own, as that waits for the library's threads.
+pub(super) struct Client<T: Send + 'static>(Option<T>);
+
+impl<T: Send + 'static> Client<T> {
+    /// # Errors
+    /// `InvalidParameterValue`: the library has refused its settings.
+    pub(super) fn of(made: std::result::Result<T, KafkaError>) -> Result<Self> {
+        made.map(|client| Client(Some(client))).map_err(|error| {
+            let why = match error {
+                // Its other parts repeat the setting's value.
+                KafkaError::ClientConfig(_, why, ..) => why,
+                other => other.to_string(),
+            };
+            Error::new(ErrorKind::InvalidParameterValue, format!("site option \"url\": {why}"))
+        })
+    }
+}
+
+impl<T: Send + 'static> Deref for Client<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        self.0.as_ref().expect("it is taken only when this is dropped")
+    }
+}
+
+impl<T: Send + 'static> Drop for Client<T> {
+    fn drop(&mut self) {
+        let client = self.0.take();
+        // Without a thread it is closed here.
+        let _ = std::thread::Builder::new().name("atoll-kafka".into()).spawn(move || drop(client));
+    }
+}
+
+/// Has a call of the library made where it may block.
+pub(super) async fn blocking<T: Send + 'static>(call: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(call).await.map_err(|error| match error.try_into_panic() {
+        Ok(panic) => std::panic::resume_unwind(panic),
+        Err(_) => Error::new(ErrorKind::AdminShutdown, "the server is stopping"),
+    })?
+}

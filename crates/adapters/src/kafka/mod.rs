@@ -1,0 +1,176 @@
+//! A broker that speaks Kafka's protocol, by librdkafka.
+//!
+//! Invariant: records are handed to the library only after the broker has said, a moment ago, that it has their topic. So a broker that is
+//! down is an error after which nothing arrives; only one that goes down meanwhile leaves the outcome unknown.
+
+mod client;
+mod options;
+mod reader;
+
+use async_trait::async_trait;
+use atoll_model::{Error, ErrorKind, Result, Site};
+use atoll_ports::broker::{Broker, NewRecord, Reader};
+use client::{Client, Context, PATIENCE, blocking};
+use futures::future::try_join_all;
+use parking_lot::Mutex;
+use rdkafka::ClientConfig;
+use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
+use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
+use rdkafka::producer::{FutureProducer, FutureRecord, Producer as _};
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Bytes of a record's key and value at most: with its frame, what brokers take unless they are told otherwise.
+const RECORD_BYTES: usize = 999_000;
+
+/// Records of one call that are on their way at a time.
+const IN_FLIGHT: usize = 10_000;
+
+/// For how long it is believed that a topic is there.
+const RECENT: Duration = Duration::from_secs(1);
+
+type Producer = Arc<Client<FutureProducer<Context>>>;
+
+/// The clients of one site.
+pub(crate) struct Kafka {
+    config: ClientConfig,
+    context: Context,
+    /// It also asks the questions.
+    producer: Mutex<Producer>,
+    /// When the broker has last shown that it has a topic.
+    seen: Mutex<HashMap<String, Instant>>,
+}
+
+fn producer(config: &ClientConfig, context: &Context) -> Result<Producer> {
+    let mut config = config.clone();
+    for (name, value) in [
+        // All replicas in sync acknowledge, and the library's retries neither double nor reorder.
+        ("enable.idempotence", "true"),
+        // Keys go where Java's client puts them.
+        ("partitioner", "murmur2"),
+        ("linger.ms", "0.5"),
+        ("message.timeout.ms", "15000"),
+        ("queue.buffering.max.kbytes", "65536"),
+    ] {
+        config.set(name, value);
+    }
+    Client::of(config.create_with_context(context.clone())).map(Arc::new)
+}
+
+/// How many partitions a topic has. Blocks.
+fn partitions(producer: &Producer, topic: &str) -> KafkaResult<i32> {
+    let metadata = producer.client().fetch_metadata(Some(topic), PATIENCE)?;
+    let found = metadata.topics().first().ok_or(KafkaError::MetadataFetch(Code::UnknownTopic))?;
+    found.error().map_or(Ok(found.partitions().len() as i32), |error| Err(KafkaError::MetadataFetch(error.into())))
+}
+
+impl Kafka {
+    /// # Errors
+    /// `InvalidParameterValue`, `NotSupported`.
+    pub(crate) fn open(site: &Site) -> Result<Kafka> {
+        let (config, context) = (options::of(site)?, Context::new(&site.name));
+        Ok(Kafka { producer: Mutex::new(producer(&config, &context)?), config, context, seen: Mutex::default() })
+    }
+
+    /// The producer; a new one, if the last has lost count of its records and so takes no more.
+    fn producer(&self) -> Result<Producer> {
+        let mut current = self.producer.lock();
+        if current.client().fatal_error().is_some() {
+            *current = producer(&self.config, &self.context)?;
+        }
+        Ok(current.clone())
+    }
+
+    async fn ask<T: Send + 'static>(&self, topic: &str, question: fn(&Producer, &str) -> KafkaResult<T>) -> Result<T> {
+        let (producer, context, name) = (self.producer()?, self.context.clone(), topic.to_owned());
+        let answer = blocking(move || question(&producer, &name).map_err(|error| context.explain(&name, &error))).await;
+        let mut seen = self.seen.lock();
+        seen.retain(|other, at| other != topic && at.elapsed() < RECENT);
+        answer.inspect(|_| _ = seen.insert(topic.to_owned(), Instant::now()))
+    }
+}
+
+async fn deliver(producer: &Producer, topic: &str, records: &[NewRecord]) -> KafkaResult<()> {
+    let mut deliveries = Vec::with_capacity(records.len());
+    for NewRecord { key, value } in records {
+        let partition = key.is_none().then_some(0);
+        let mut record = FutureRecord { key: key.as_ref(), partition, ..FutureRecord::to(topic).payload(value) };
+        let delivery = loop {
+            match producer.send_result(record) {
+                Ok(delivery) => break delivery,
+                // What is queued is delivered or times out.
+                Err((KafkaError::MessageProduction(Code::QueueFull), again)) => record = again,
+                Err((error, _)) => return Err(error),
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        };
+        deliveries.push(async { delivery.await.map_err(|_| KafkaError::Canceled)?.map_err(|(error, _)| error) });
+    }
+    try_join_all(deliveries).await.map(drop)
+}
+
+#[async_trait]
+impl Broker for Kafka {
+    async fn create(&self, topic: &str, count: u32, retention: Option<Duration>) -> Result<()> {
+        match self.ask(topic, partitions).await {
+            Err(error) if error.kind() == ErrorKind::UndefinedObject => {}
+            known => return known.map(drop),
+        }
+        let admin: Client<AdminClient<Context>> = Client::of(self.config.create_with_context(self.context.clone()))?;
+        let retention = retention.map_or_else(|| "-1".to_owned(), |retention| retention.as_millis().to_string());
+        // As many replicas as the broker gives by default.
+        let new = NewTopic::new(topic, count as i32, TopicReplication::Fixed(-1)).set("retention.ms", &retention);
+        let options = AdminOptions::new().operation_timeout(Some(PATIENCE)).request_timeout(Some(2 * PATIENCE));
+        let refusal = match admin.create_topics([&new], &options).await.map(|mut each| each.pop()) {
+            Ok(Some(Err((_, code)))) if code != Code::TopicAlreadyExists => code.to_string(),
+            Ok(_) => return Ok(()),
+            Err(error) => error.to_string(),
+        };
+        Err(Error::new(
+            ErrorKind::UndefinedObject,
+            format!("the broker has no topic \"{topic}\" and makes none: {refusal}"),
+        )
+        .hint("Make it with the broker's own tools, or name one that is there: WITH (topic = '…')."))
+    }
+
+    async fn extents(&self, topic: &str) -> Result<Vec<Range<i64>>> {
+        self.ask(topic, |producer, topic| {
+            let extent = |at| producer.client().fetch_watermarks(topic, at, PATIENCE).map(|(low, high)| low..high);
+            (0..partitions(producer, topic)?).map(extent).collect()
+        })
+        .await
+    }
+
+    async fn send(&self, topic: &str, records: Vec<NewRecord>) -> Result<()> {
+        let mut sizes = records.iter().map(|record| record.value.len() + record.key.as_ref().map_or(0, String::len));
+        if let Some(bytes) = sizes.find(|bytes| *bytes > RECORD_BYTES) {
+            let message = format!("an event of {bytes} bytes: one for Kafka has {RECORD_BYTES} at most");
+            return Err(Error::new(ErrorKind::ProgramLimit, message));
+        }
+        let seen = self.seen.lock().get(topic).copied();
+        if seen.is_none_or(|seen| seen.elapsed() > RECENT || self.context.has_failed_since(seen)) {
+            self.ask(topic, partitions).await?;
+        }
+        let producer = self.producer()?;
+        for some in records.chunks(IN_FLIGHT) {
+            deliver(&producer, topic, some).await.map_err(|error| {
+                let cause = self.context.explain(topic, &error);
+                let is_refused = matches!(cause.kind(), ErrorKind::InsufficientPrivilege | ErrorKind::ProgramLimit);
+                if is_refused && records.len() == 1 {
+                    return cause;
+                }
+                let message = format!("it is not known which of the events have arrived: {}", cause.message());
+                Error::new(ErrorKind::StatementCompletionUnknown, message).indeterminate()
+            })?;
+        }
+        Ok(())
+    }
+
+    async fn read(&self, topic: &str, offsets: &[i64]) -> Result<Box<dyn Reader>> {
+        let (config, context) = (self.config.clone(), self.context.clone());
+        let (topic, offsets) = (topic.to_owned(), offsets.to_vec());
+        Ok(Box::new(blocking(move || reader::TopicReader::open(config, &context, topic, offsets)).await?))
+    }
+}

@@ -1,0 +1,106 @@
+//! From a site's URL to librdkafka's settings: `kafka[s]://[user:password@]host:port[,host:port…][?name=value&…]`.
+//!
+//! Invariant: no error repeats a part of the URL, which may be a password.
+
+use atoll_model::{Error, ErrorKind, Result, Site};
+use percent_encoding::percent_decode_str;
+use rdkafka::ClientConfig;
+
+const MECHANISMS: [&str; 3] = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"];
+const CODECS: [&str; 5] = ["none", "gzip", "snappy", "lz4", "zstd"];
+
+fn invalid(why: &str) -> Error {
+    Error::new(ErrorKind::InvalidParameterValue, format!("site option \"url\": {why}"))
+        .hint("kafka://[user:password@]host:port[,host:port…], or kafkas:// for TLS")
+}
+
+fn one_of(name: &str, value: &str, known: &[&'static str]) -> Result<&'static str> {
+    let found = known.iter().copied().find(|known| known.eq_ignore_ascii_case(value));
+    found.ok_or_else(|| invalid(&format!("{name} is one of {}", known.join(", "))))
+}
+
+/// What all clients of a site are told.
+pub(super) fn of(site: &Site) -> Result<ClientConfig> {
+    let (tls, rest) = match site.options.get("url").and_then(|url| url.split_once("://")) {
+        Some(("kafka", rest)) => (false, rest),
+        Some(("kafkas", rest)) => (true, rest),
+        _ => return Err(invalid("it begins with kafka:// or kafkas://")),
+    };
+    let (authority, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let (login, hosts) = authority.rsplit_once('@').map_or((None, authority), |(login, hosts)| (Some(login), hosts));
+    let hosts = hosts.trim_end_matches('/');
+    let is_address = |host: &str| {
+        !host.contains(['/', '#']) && url::Url::parse(&format!("kafka://{host}")).is_ok_and(|url| url.host().is_some())
+    };
+    if !hosts.split(',').all(is_address) {
+        return Err(invalid("a broker's address is host:port"));
+    }
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", hosts).set("client.id", "atoll").set("compression.type", "lz4");
+    // A topic that is gone is an error, and no new and empty one.
+    config.set("allow.auto.create.topics", "false");
+    config.set("reconnect.backoff.max.ms", "1000").set("socket.keepalive.enable", "true");
+    let mut mechanism = "PLAIN";
+    for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {
+        match &*name {
+            "mechanism" => mechanism = one_of("mechanism", &value, &MECHANISMS)?,
+            "compression" => _ = config.set("compression.type", one_of("compression", &value, &CODECS)?),
+            "sslrootcert" if tls => _ = config.set("ssl.ca.location", value),
+            "sslcert" if tls => _ = config.set("ssl.certificate.location", value),
+            "sslkey" if tls => _ = config.set("ssl.key.location", value),
+            _ => return Err(invalid("it takes mechanism and compression; with TLS, sslrootcert, sslcert and sslkey")),
+        }
+    }
+    if (tls || mechanism != "PLAIN") && !cfg!(feature = "kafka-tls") {
+        return Err(Error::unsupported("this build of Atoll speaks neither TLS nor SCRAM to Kafka")
+            .hint("cargo build --release --features kafka-tls brings both, and needs OpenSSL."));
+    }
+    let protocol = if tls { "ssl" } else { "plaintext" };
+    config.set("security.protocol", protocol);
+    if let Some(login) = login {
+        let (user, password) = login.split_once(':').ok_or_else(|| invalid("the user has no password"))?;
+        config.set("security.protocol", format!("sasl_{protocol}")).set("sasl.mechanism", mechanism);
+        for (name, value) in [("sasl.username", user), ("sasl.password", password)] {
+            config.set(name, percent_decode_str(value).decode_utf8_lossy());
+        }
+    }
+    Ok(config)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use atoll_model::{SiteEngine, SiteId};
+
+    fn of_url(url: &str) -> Result<ClientConfig> {
+        let options = [("url".to_owned(), url.to_owned())].into();
+        of(&Site { id: SiteId(7), name: "bus".into(), engine: SiteEngine::Kafka, options })
+    }
+
+    #[test]
+    fn a_url_names_brokers_and_a_login() -> Result<()> {
+        let config = of_url("kafka://ann:p%3Fss@word@a:9092,[::1]:9093/?compression=ZSTD")?;
+        let names = ["bootstrap.servers", "security.protocol", "sasl.username", "sasl.password", "compression.type"];
+        let expected = ["a:9092,[::1]:9093", "sasl_plaintext", "ann", "p?ss@word", "zstd"];
+        assert_eq!(names.map(|name| config.get(name)), expected.map(Some));
+        assert_eq!(of_url("kafkas://a:9093").is_ok(), cfg!(feature = "kafka-tls"));
+        Ok(())
+    }
+
+    #[test]
+    fn errors_repeat_no_password() {
+        for url in [
+            "secret:1",
+            "kafka://",
+            "kafka://a:secret",
+            "kafka://secret@a",
+            "kafka://a/secret",
+            "kafka://a?secret",
+            "kafka://a?sslkey=secret",
+        ] {
+            let error = of_url(url).expect_err(url);
+            assert_eq!(error.kind(), ErrorKind::InvalidParameterValue, "{url}");
+            assert!(!format!("{error:?}").contains("secret"), "{error:?}");
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! The services of a process.
+//!
+//! Invariant: a site has one client, which was made with the options that it is asked for with.
+
+use crate::kafka::Kafka;
+use crate::objects::files::Files;
+use crate::objects::s3::S3;
+use crate::redis::Redis;
+use atoll_model::{Result, Site};
+use atoll_ports::broker::Broker;
+use atoll_ports::objects::ObjectStore;
+use atoll_ports::services::{CacheServer, Services};
+use parking_lot::Mutex;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+type Open<T> = Mutex<Vec<(Site, Arc<T>)>>;
+
+/// Clients of Kafka, Redis and S3, and files for blobs that have no site.
+pub struct Clients {
+    files: PathBuf,
+    brokers: Open<Kafka>,
+    caches: Open<Redis>,
+}
+
+impl Clients {
+    /// None yet. Blobs without a site are files in this directory.
+    pub fn new(files: PathBuf) -> Self {
+        Clients { files, brokers: Mutex::default(), caches: Mutex::default() }
+    }
+}
+
+fn client<T>(open: &Open<T>, site: &Site, make: fn(&Site) -> Result<T>) -> Result<Arc<T>> {
+    let mut open = open.lock();
+    if let Some((_, client)) = open.iter().find(|(of, _)| of == site) {
+        return Ok(client.clone());
+    }
+    let client = Arc::new(make(site)?);
+    open.retain(|(of, _)| of.id != site.id);
+    open.push((site.clone(), client.clone()));
+    Ok(client)
+}
+
+impl Services for Clients {
+    fn objects(&self, site: Option<&Site>) -> Result<Arc<dyn ObjectStore>> {
+        Ok(match site {
+            Some(site) => Arc::new(S3::open(site)?),
+            None => Arc::new(Files::new(&self.files)),
+        })
+    }
+
+    fn broker(&self, site: &Site) -> Result<Arc<dyn Broker>> {
+        Ok(client(&self.brokers, site, Kafka::open)?)
+    }
+
+    fn cache(&self, site: &Site) -> Result<Arc<dyn CacheServer>> {
+        Ok(client(&self.caches, site, Redis::open)?)
+    }
+
+    fn retain(&self, sites: &[&Site]) {
+        self.brokers.lock().retain(|(site, _)| sites.contains(&site));
+        self.caches.lock().retain(|(site, _)| sites.contains(&site));
+    }
+}

@@ -1,0 +1,109 @@
+//! An endpoint, beside its statement by `POST /query` and beside a small program of axum and tokio-postgres in front of PostgreSQL.
+//!
+//! Invariant: all are asked by one client over one connection, and the program has threads of its own, as a process would.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::extract::Path;
+use axum::routing::get;
+use hyper::StatusCode;
+use serde_json::{Value, json};
+
+use super::BenchError;
+use super::http::Http;
+use super::pgbench::{self, Options};
+use super::report::{Table, median, ratio};
+use super::servers::Server;
+
+const TABLE: &str = "
+DROP TABLE IF EXISTS posts CASCADE;
+CREATE TABLE posts (id int PRIMARY KEY, author int NOT NULL, content text NOT NULL);
+INSERT INTO posts SELECT i, i % 1000, 'Hello World, for the ' || i || 'th time!' FROM generate_series(0, 9999) g(i);
+CREATE INDEX ON posts (author);";
+
+const QUERIES: [(&str, &str); 2] = [
+    ("a post by its key", "SELECT id, content FROM posts WHERE id = $1"),
+    ("the last 10 posts of an author", "SELECT id, content FROM posts WHERE author = $1 ORDER BY id DESC LIMIT 10"),
+];
+
+/// Events that are posted one by one.
+const EVENTS: u32 = 1000;
+
+/// Runs it.
+pub async fn run([atoll, postgres]: [&Server; 2], options: &Options<'_>) -> Result<Table, BenchError> {
+    for server in [atoll, postgres] {
+        server.target.connect().await?.query(TABLE).await?;
+        pgbench::settle(server).await?;
+    }
+    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let (port, url) = (listener.local_addr()?.port(), postgres.url(postgres.database()));
+    // It ends with the process. Had it failed, nobody would answer.
+    std::thread::spawn(move || {
+        tokio::runtime::Runtime::new().map(|runtime| runtime.block_on(program(listener, &url)).is_ok())
+    });
+    let header = ["request", "endpoint, µs", "POST /query, µs", "axum and PostgreSQL, µs", "time ratio"];
+    let mut table = Table::new("Endpoints", &header);
+    for (at, (name, query)) in QUERIES.into_iter().enumerate() {
+        let endpoint = format!("CREATE ENDPOINT GET '/{at}/{{n}}' AS {}", query.replace("$1", ":n"));
+        atoll.target.connect().await?.query(&endpoint).await?;
+        let mut micros = [vec![], vec![], vec![]];
+        for way in (0..micros.len()).cycle().take(micros.len() * options.rounds as usize) {
+            let mut http = Http::connect(if way == 2 { port } else { atoll.http_port }).await?;
+            let (began, mut requests) = (Instant::now(), 0u32);
+            while began.elapsed() < Duration::from_secs(options.seconds.into()) {
+                let n = requests % 1000;
+                match way {
+                    1 => http.post("/query", &json!({"query": query, "params": [n]})).await?,
+                    _ => http.get(&format!("/{at}/{n}")).await?,
+                };
+                requests += 1;
+            }
+            micros[way].push(began.elapsed().as_secs_f64() * 1e6 / f64::from(requests));
+        }
+        let micros = micros.map(|rounds| median(&rounds));
+        table.row(
+            [name.to_owned()].into_iter().chain(micros.map(|m| format!("{m:.0}"))).chain([ratio(micros[0], micros[2])]),
+        );
+    }
+    let delays = delays(atoll).await?;
+    table.note(format!(
+        "Median of {} rounds of {} s, in turn; one client. From the POST of an event to the GET that shows its row: {:.1} ms (median of {EVENTS}; {:.1} ms at the 99th percentile).",
+        options.rounds, options.seconds, median(&delays), delays[delays.len() * 99 / 100]
+    ));
+    Ok(table)
+}
+
+/// Milliseconds from each POST to its row, ascending.
+async fn delays(atoll: &Server) -> Result<Vec<f64>, BenchError> {
+    let application = "CREATE TOPIC posted (id int); CREATE ENDPOINT POST '/posts' AS INSERT INTO posted VALUES (:id);
+        CREATE CONSUMER posted ON posted AS INSERT INTO posts SELECT id, 0, 'Hello World!' FROM posted";
+    atoll.target.connect().await?.query(application).await?;
+    let (mut http, mut delays) = (Http::connect(atoll.http_port).await?, vec![]);
+    for id in 10_000..10_000 + EVENTS {
+        let began = Instant::now();
+        http.post("/posts", &json!({"id": id})).await?;
+        while !http.get(&format!("/0/{id}")).await?.contains(&b'{') {}
+        delays.push(began.elapsed().as_secs_f64() * 1e3);
+    }
+    delays.sort_by(f64::total_cmp);
+    Ok(delays)
+}
+
+/// What one would write in the endpoints' place.
+async fn program(listener: std::net::TcpListener, url: &str) -> Result<(), Box<dyn std::error::Error>> {
+    let (client, connection) = tokio_postgres::connect(url, tokio_postgres::NoTls).await?;
+    tokio::spawn(connection);
+    let (client, mut router) = (Arc::new(client), axum::Router::new());
+    for (at, (_, query)) in QUERIES.iter().enumerate() {
+        let (client, statement) = (client.clone(), client.prepare(query).await?);
+        let answer = move |Path(n): Path<i32>| async move {
+            let rows = client.query(&statement, &[&n]).await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
+            let posts = rows.iter().map(|row| json!({"id": row.get::<_, i32>(0), "content": row.get::<_, &str>(1)}));
+            Ok::<_, StatusCode>(axum::Json(posts.collect::<Value>()))
+        };
+        router = router.route(&format!("/{at}/{{n}}"), get(answer));
+    }
+    listener.set_nonblocking(true)?;
+    Ok(axum::serve(tokio::net::TcpListener::from_std(listener)?, router).await?)
+}

@@ -1,0 +1,239 @@
+//! Topics at Kafka, with librdkafka's mock cluster for brokers: it speaks the protocol over sockets, and keeps 5 MB of each partition.
+//!
+//! `ATOLL_KAFKA_CRASHES` is how often something dies in the last test; 35,000 events come each time.
+
+use atoll_e2e::asking::{becomes, connect, refused, rows, run};
+use atoll_e2e::mariadb::MariaDb;
+use atoll_e2e::server::{Atoll, PostgreSql};
+use atoll_e2e::wire::Client;
+use rdkafka::ClientConfig;
+use rdkafka::mocking::MockCluster;
+use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer as _, ThreadedProducer};
+use rdkafka::types::RDKafkaRespErr;
+use std::time::Duration;
+
+const PATIENCE: Duration = Duration::from_secs(30);
+const STATE: &str = "SELECT waiting, rejected, last_error FROM atoll.consumers";
+
+type Kafka = MockCluster<'static, DefaultProducerContext>;
+type Producer = ThreadedProducer<DefaultProducerContext>;
+
+/// A broker with the topic `events`, which is the site `bus` of a server.
+fn start(partitions: i32) -> (Kafka, Atoll, Client) {
+    let kafka = MockCluster::new(1).expect("a mock cluster");
+    kafka.create_topic("events", partitions, 1).expect("a topic");
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, &format!("CREATE SITE bus ENGINE kafka OPTIONS (url 'kafka://{}')", kafka.bootstrap_servers()));
+    (kafka, atoll, client)
+}
+
+fn consume_numbers(client: &mut Client) {
+    run(client, "CREATE TOPIC events (n int NOT NULL, note text) TABLESPACE bus");
+    run(client, "CREATE TABLE done (n int CONSTRAINT positive CHECK (n > 0))");
+    run(client, "CREATE CONSUMER c ON events AS INSERT INTO done SELECT n FROM events");
+}
+
+fn producer(kafka: &Kafka, (name, value): (&str, &str)) -> Producer {
+    ClientConfig::new()
+        .set("bootstrap.servers", kafka.bootstrap_servers())
+        .set(name, value)
+        .create()
+        .expect("a producer")
+}
+
+fn send(producer: &Producer, values: impl IntoIterator<Item = impl AsRef<[u8]>>) {
+    for value in values {
+        let value = value.as_ref();
+        let record = BaseRecord::to("events").key(&value[..value.len().min(16)]).payload(value);
+        producer.send(record).map_err(|(error, _)| error).expect("room in the queue");
+    }
+    producer.flush(PATIENCE).expect("they are delivered");
+}
+
+fn number(n: impl std::fmt::Display) -> String {
+    format!("{{\"n\": {n}}}")
+}
+
+#[test]
+fn events_of_every_type_come_back_as_they_were_sent() {
+    let (_kafka, _atoll, mut client) = start(3);
+    let columns = "k text, i bigint, d numeric(30,4), f float8, b bytea, j jsonb, a text[], at timestamptz, span interval, yes bool";
+    run(
+        &mut client,
+        &format!("CREATE TOPIC t ({columns}) PARTITION BY HASH (k) WITH (topic = 'events') TABLESPACE bus"),
+    );
+    run(&mut client, &format!("CREATE TABLE done ({columns}, id uuid, came timestamptz)"));
+    run(&mut client, "CREATE CONSUMER c ON t AS INSERT INTO done SELECT * FROM t");
+    let sent = rows(
+        &mut client,
+        r#"INSERT INTO t VALUES
+           (E'a"\\\né', 9223372036854775807, 12345678901234567890.1234, 'NaN', '\x00ff', 'null', ARRAY['x', NULL, 'null'], '2026-07-01 12:00:00.123456+02', '1 mon 2 s', true),
+           ('null', -1, 0, 0.1, '', '{"a": [1]}', '{}', NULL, NULL, false),
+           (NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL) RETURNING *"#,
+    );
+    assert_eq!(rows(&mut client, "SELECT * FROM t ORDER BY event_id"), sent);
+    becomes(&mut client, "SELECT * FROM done ORDER BY id", &sent.iter().map(String::as_str).collect::<Vec<_>>());
+    becomes(&mut client, STATE, &["0,0,-"]);
+}
+
+#[test]
+fn only_what_commits_is_sent_and_nothing_commits_beside_it() {
+    let (_kafka, _atoll, mut client) = start(1);
+    consume_numbers(&mut client);
+    run(&mut client, "SET atoll.cache_ttl = '1 min'");
+    assert!(rows(&mut client, "SELECT n FROM events").is_empty());
+    run(&mut client, "BEGIN; INSERT INTO events VALUES (1); ROLLBACK");
+    run(
+        &mut client,
+        "BEGIN; INSERT INTO events VALUES (2); SAVEPOINT s; INSERT INTO events VALUES (3); ROLLBACK TO s; COMMIT",
+    );
+    run(&mut client, "CREATE ROLE ann; GRANT CREATE ON SCHEMA public TO ann");
+    for (statement, sqlstate) in [
+        ("INSERT INTO events VALUES (4); INSERT INTO done VALUES (4)", "0A000"),
+        ("INSERT INTO events VALUES (5), (NULL)", "23502"),
+        ("INSERT INTO events VALUES (6, ''), (7, repeat('x', 1000000))", "54000"),
+        ("DELETE FROM events", "42809"),
+        ("UPDATE events SET n = 1", "42809"),
+        ("TRUNCATE events", "0A000"),
+        ("CREATE UNIQUE INDEX ON events (n)", "0A000"),
+        ("CREATE TABLE t (n int) TABLESPACE bus", "42809"),
+        ("CREATE TOPIC t (n int) WITH (topic = 'a b') TABLESPACE bus", "22023"),
+        ("CREATE TOPIC unknown (n int) TABLESPACE bus", "42704"),
+        ("SET LOCAL ROLE ann; CREATE TOPIC t (n int) WITH (topic = 'events') TABLESPACE bus", "42501"),
+        ("DROP SITE bus", "2BP01"),
+        ("CREATE SITE other ENGINE kafka OPTIONS (url 'localhost')", "22023"),
+    ] {
+        assert_eq!(refused(&mut client, statement).0, sqlstate, "{statement}");
+    }
+    assert_eq!(rows(&mut client, "SELECT n FROM events"), ["2"]);
+    becomes(&mut client, "SELECT n FROM done", &["2"]);
+    run(&mut client, "DROP TOPIC events CASCADE; DROP SITE bus");
+}
+
+#[test]
+fn records_of_others_are_read_committed_in_any_compression() {
+    let (kafka, _atoll, mut client) = start(2);
+    consume_numbers(&mut client);
+    for (n, codec) in (1..).zip(["gzip", "snappy", "lz4", "zstd"]) {
+        send(&producer(&kafka, ("compression.type", codec)), [number(n) + &" ".repeat(1000)]);
+    }
+    let transactional = producer(&kafka, ("transactional.id", "other"));
+    transactional.init_transactions(PATIENCE).expect("transactions");
+    for (n, commits) in [(5, false), (6, true), (7, false)] {
+        transactional.begin_transaction().expect("it begins");
+        send(&transactional, [number(n)]);
+        if commits { transactional.commit_transaction(PATIENCE) } else { transactional.abort_transaction(PATIENCE) }
+            .expect("it ends");
+    }
+    becomes(&mut client, "SELECT n FROM done ORDER BY n", &["1", "2", "3", "4", "6"]);
+    // Seven records and the marks of three transactions.
+    becomes(&mut client, "SELECT sum(next_offset) FROM atoll.waiting_c", &["10"]);
+    assert_eq!(rows(&mut client, "SELECT count(DISTINCT event_id), (SELECT count(*) FROM done) FROM events"), ["5,5"]);
+}
+
+#[test]
+fn bad_records_are_set_aside_and_tried_again() {
+    let (kafka, _atoll, mut client) = start(1);
+    let values: [&[u8]; 9] = [
+        b"{\"n\": 1}",
+        b"{\"n\0",
+        b"\xff",
+        b"[]",
+        b"{}",
+        b"{\"n\": \"x\"}",
+        b"{\"n\": 2, \"more\": 1}",
+        b"{\"n\": -3}",
+        b"{\"n\": 4}",
+    ];
+    send(&producer(&kafka, ("acks", "all")), values);
+    consume_numbers(&mut client);
+    becomes(&mut client, "SELECT n FROM done ORDER BY n", &["1", "4"]);
+    let rejected = rows(&mut client, "SELECT record_offset, left(sqlstate, 2) FROM atoll.rejected_c ORDER BY 1");
+    assert_eq!(rejected, ["1,22", "2,22", "3,22", "4,23", "5,22", "6,22", "7,23"]);
+    assert_eq!(rows(&mut client, "SELECT count(*), count(n) FROM events"), ["9,3"]);
+    run(&mut client, "ALTER TABLE events ADD more int; ALTER TABLE done DROP CONSTRAINT positive");
+    run(&mut client, "ALTER CONSUMER c RETRY");
+    becomes(&mut client, "SELECT n FROM done ORDER BY n", &["-3", "1", "2", "4"]);
+    becomes(&mut client, STATE, &["0,5,-"]);
+    run(&mut client, "ALTER CONSUMER c RESTART");
+    becomes(&mut client, "SELECT count(*) FROM done", &["8"]);
+    assert_eq!(refused(&mut client, "ALTER CONSUMER c SEEK PARTITION 1 TO 0").0, "42704");
+}
+
+#[test]
+fn a_gap_stops_the_consumer_until_it_is_told_to_go_on() {
+    let (kafka, mut atoll, mut client) = start(1);
+    consume_numbers(&mut client);
+    run(&mut client, "INSERT INTO events VALUES (1)");
+    becomes(&mut client, "SELECT n FROM done", &["1"]);
+    atoll.kill();
+    send(&producer(&kafka, ("acks", "all")), (2..=20).map(|n| number(n) + &" ".repeat(600_000)));
+    atoll.restart().expect("it starts again");
+    let mut client = connect(&atoll);
+    becomes(&mut client, "SELECT last_error LIKE '%has lost records%' FROM atoll.consumers", &["t"]);
+    assert_eq!(rows(&mut client, "SELECT n FROM done"), ["1"]);
+    let advice = rows(&mut client, "SELECT split_part(last_error, 'without them: ', 2) FROM atoll.consumers");
+    run(&mut client, &advice[0]);
+    becomes(&mut client, "SELECT count(*), max(n) FROM done", &["9,20"]);
+    becomes(&mut client, STATE, &["0,0,-"]);
+}
+
+#[test]
+fn a_broker_that_is_down_and_a_topic_that_is_gone_are_told() {
+    let (kafka, mut atoll, mut client) = start(1);
+    consume_numbers(&mut client);
+    kafka.broker_down(1).expect("it is there");
+    atoll.restart().expect("it starts without its broker");
+    let mut client = connect(&atoll);
+    let (sqlstate, message) = refused(&mut client, "INSERT INTO events VALUES (1)");
+    assert!(sqlstate == "08006" && message.contains("\"bus\""), "{sqlstate} {message}");
+    becomes(&mut client, "SELECT last_error LIKE '%site \"bus\"%' FROM atoll.consumers", &["t"]);
+    kafka.topic_error("events", RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART).expect("it is there");
+    kafka.broker_up(1).expect("it is there");
+    becomes(&mut client, "SELECT last_error FROM atoll.consumers", &["site \"bus\" has no topic \"events\""]);
+    assert_eq!(refused(&mut client, "INSERT INTO events VALUES (2)").0, "42704");
+    kafka.topic_error("events", RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR).expect("it is there");
+    run(&mut client, "INSERT INTO events VALUES (3)");
+    becomes(&mut client, "SELECT n FROM done", &["3"]);
+    becomes(&mut client, STATE, &["0,0,-"]);
+}
+
+#[test]
+fn each_record_counts_once_over_crashes_of_everything() {
+    const EACH: u64 = 35_000;
+    let crashes = std::env::var("ATOLL_KAFKA_CRASHES").ok().and_then(|n| n.parse().ok()).unwrap_or(6);
+    let (kafka, mut atoll, mut client) = start(16);
+    let (postgres, mut mariadb) = (PostgreSql::start(), MariaDb::start(&[]).expect("a private MariaDB"));
+    let database = mariadb.fresh_database().expect("a database");
+    run(&mut client, &format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", postgres.url()));
+    run(&mut client, &format!("CREATE SITE maria ENGINE mysql OPTIONS (url '{database}')"));
+    run(&mut client, "CREATE TOPIC events (n bigint) TABLESPACE bus");
+    // Without a key, so that what comes twice is there twice.
+    run(
+        &mut client,
+        "CREATE TABLE done (n bigint) PARTITION BY HASH (n) WITH (fragments = 3, sites = 'main, pg, maria')",
+    );
+    run(&mut client, "CREATE CONSUMER c ON events AS INSERT INTO done SELECT n FROM events");
+    let producer = producer(&kafka, ("enable.idempotence", "true"));
+    let offsets = "SELECT coalesce(sum(next_offset), 0) FROM atoll.waiting_c";
+    for round in 0..crashes {
+        let before = rows(&mut client, offsets).remove(0);
+        send(&producer, (round * EACH..(round + 1) * EACH).map(number));
+        // While it is at work.
+        becomes(&mut client, &format!("SELECT ({offsets}) > {before}"), &["t"]);
+        std::thread::sleep(Duration::from_millis(round * 13 % 40));
+        match round % 3 {
+            0 => atoll.restart().expect("it starts again"),
+            1 => {
+                mariadb.crash();
+                mariadb.start_again().expect("it starts again");
+            }
+            _ => kafka.broker_down(1).and_then(|()| kafka.broker_up(1)).expect("it is there"),
+        }
+        client = connect(&atoll);
+    }
+    let all = crashes * EACH;
+    becomes(&mut client, offsets, &[&all.to_string()]);
+    becomes(&mut client, "SELECT count(*), count(DISTINCT n), max(n) + 1 FROM done", &[&format!("{all},{all},{all}")]);
+}

@@ -1,0 +1,36 @@
+//! The black-box tests, as one program: each would be linked by itself otherwise.
+
+mod activity;
+mod application;
+mod blobs;
+mod clients;
+mod cluster;
+mod command_line;
+mod consumers;
+mod crash;
+mod cuts;
+mod damage;
+mod data_directory;
+mod demo;
+mod differential;
+mod documents;
+mod examples;
+mod faults;
+mod flights;
+mod hostile;
+mod isolation;
+mod kafka;
+mod load;
+mod monitoring;
+mod privileges;
+mod pushdown;
+mod redis;
+mod releases;
+mod site_deadlocks;
+mod site_failover;
+mod site_servers;
+mod sites;
+mod slt;
+mod small_plans;
+mod tpch;
+mod verify;

@@ -1,0 +1,126 @@
+//! A topic at a broker, as queries read it: all that the broker has when the scan begins.
+//!
+//! Invariant: each record is a row. One that is no event has its `event_id` and `event_at`, and NULL in all other columns.
+
+use super::{Outside, records};
+use crate::read::external;
+use crate::rows;
+use async_trait::async_trait;
+use atoll_model::{BrokerTopic, Catalog, Error, ErrorKind, Result, Row, SqlType, Table};
+use atoll_ports::broker::{Broker, Reader, Record};
+use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::catalog::{Session, TableProvider};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::logical_expr::{Expr, TableType};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
+use futures::{TryFutureExt as _, TryStreamExt as _, stream};
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// For how long a scan goes on waiting for records that the broker has said it has.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+/// The topic.
+#[derive(Clone)]
+pub(crate) struct BrokerTable {
+    catalog: Arc<Catalog>,
+    topic: Arc<Table>,
+    schema: SchemaRef,
+}
+
+impl fmt::Debug for BrokerTable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("BrokerTable").field(&self.topic.name).finish()
+    }
+}
+
+impl BrokerTable {
+    pub(crate) fn new(catalog: Arc<Catalog>, topic: Arc<Table>) -> Self {
+        let schema = rows::schema_of(records::visible(&topic).map(|column| (column.name.as_str(), &column.ty)));
+        BrokerTable { catalog, topic, schema }
+    }
+}
+
+#[async_trait]
+impl TableProvider for BrokerTable {
+    fn schema(&self) -> SchemaRef {
+        self.schema.clone()
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    async fn scan(
+        &self,
+        _: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        _: &[Expr],
+        limit: Option<usize>,
+    ) -> datafusion::common::Result<Arc<dyn ExecutionPlan>> {
+        let whole: Arc<dyn PartitionStream> = Arc::new(self.clone());
+        Ok(Arc::new(StreamingTableExec::try_new(self.schema.clone(), vec![whole], projection, [], false, limit)?))
+    }
+}
+
+impl PartitionStream for BrokerTable {
+    fn schema(&self) -> &SchemaRef {
+        &self.schema
+    }
+
+    fn execute(&self, context: Arc<TaskContext>) -> SendableRecordBatchStream {
+        let outside = context.session_config().get_extension::<Outside>().unwrap_or_default();
+        let batches = Scan::begin(self.clone(), outside).map_ok(|scan| stream::try_unfold(scan, Scan::next));
+        Box::pin(RecordBatchStreamAdapter::new(self.schema.clone(), batches.try_flatten_stream().map_err(external)))
+    }
+}
+
+struct Scan {
+    table: BrokerTable,
+    at: BrokerTopic,
+    reader: Box<dyn Reader>,
+    /// What is left to be read of each partition.
+    left: Vec<Range<i64>>,
+}
+
+impl Scan {
+    async fn begin(table: BrokerTable, outside: Arc<Outside>) -> Result<Scan> {
+        let (broker, at): (Arc<dyn Broker>, _) = outside.broker(&table.catalog, table.topic.id)?;
+        let left = broker.extents(&at.name).await?;
+        let reader = broker.read(&at.name, &left.iter().map(|extent| extent.start).collect::<Vec<_>>()).await?;
+        Ok(Scan { at: at.clone(), table, reader, left })
+    }
+
+    async fn next(mut self) -> Result<Option<(RecordBatch, Scan)>> {
+        let began = Instant::now();
+        while self.left.iter().any(|extent| !extent.is_empty()) {
+            let fetched = self.reader.fetch().await?;
+            let wanted =
+                fetched.records.iter().filter(|record| record.offset < self.left[record.partition as usize].end);
+            let events: Vec<Row> = wanted.map(|record| self.row(record)).collect();
+            for (extent, offset) in self.left.iter_mut().zip(fetched.offsets) {
+                extent.start = if fetched.caught_up { extent.end } else { offset };
+            }
+            if !events.is_empty() {
+                let types: Vec<SqlType> = records::visible(&self.table.topic).map(|column| column.ty.clone()).collect();
+                return Ok(Some((rows::to_batch(&self.table.schema, &types, &events)?, self)));
+            }
+            if began.elapsed() > PATIENCE {
+                let message = format!("site \"{}\" does not send the rest of topic \"{}\"", self.at.site, self.at.name);
+                return Err(Error::new(ErrorKind::SiteUnavailable, message));
+            }
+        }
+        Ok(None)
+    }
+
+    fn row(&self, record: &Record) -> Row {
+        let topic = &self.table.topic;
+        let bare = |_| records::visible(topic).map(|column| records::implied(column, record)).collect();
+        records::event(topic, &self.at, record).unwrap_or_else(bare)
+    }
+}

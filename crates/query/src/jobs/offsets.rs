@@ -1,0 +1,85 @@
+//! Where a consumer is in the partitions of a topic at a broker: the rows of its table of waiting events.
+//!
+//! Invariant: offsets are compared and set in the transaction that has the records' effects, so of two who work on the same records one fails.
+
+use crate::session::{events_table, scan_rows};
+use atoll_model::{Consumer, Error, ErrorKind, Result, Row, Value};
+use atoll_ports::cluster::{FragmentRef, TableLock, Transaction};
+use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Where a consumer is in one partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Position {
+    /// The first offset that waits.
+    pub(super) next: i64,
+    /// The partition's end, when it was last asked for.
+    pub(super) end: i64,
+    /// About when the record at `next` has come: microseconds since 1970.
+    pub(super) since: i64,
+}
+
+impl Position {
+    fn row(self, partition: i32) -> Row {
+        vec![Value::Int4(partition), Value::Int8(self.next), Value::Int8(self.end), Value::TimestampTz(self.since)]
+    }
+}
+
+/// By partition.
+pub(crate) type Positions = BTreeMap<i32, Position>;
+
+/// How many events wait, and since when the oldest does.
+pub(crate) fn backlog(positions: &Positions) -> (u64, Option<i64>) {
+    let behind = positions.values().filter(|position| position.next < position.end);
+    (
+        behind.clone().map(|position| position.end.abs_diff(position.next)).sum(),
+        behind.map(|position| position.since).min(),
+    )
+}
+
+/// Those that are stored.
+pub(crate) async fn read(txn: &Arc<dyn Transaction>, consumer: &Consumer) -> Result<Positions> {
+    let rows = scan_rows(txn, &events_table(txn, consumer.waiting)?, 0, KeyRange::ALL, None).await?;
+    let position = |row: &Row| match row[..] {
+        [Value::Int4(partition), Value::Int8(next), Value::Int8(end), Value::TimestampTz(since)] => {
+            Ok((partition, Position { next, end, since }))
+        }
+        _ => Err(Error::internal("a consumer's offsets are not what they should be")),
+    };
+    rows.iter().map(position).collect()
+}
+
+/// Stores new ones in the place of those that were read.
+///
+/// # Errors
+/// `SerializationFailure`: somebody else has changed them.
+pub(super) async fn replace(
+    txn: &Arc<dyn Transaction>,
+    consumer: &Consumer,
+    old: &Positions,
+    new: &Positions,
+) -> Result<()> {
+    let table = events_table(txn, consumer.waiting)?;
+    txn.lock_table(&table, TableLock::Write).await?;
+    let changed: Vec<i32> = new.keys().copied().filter(|at| old.get(at) != new.get(at)).collect();
+    let keys: Vec<Row> = changed.iter().map(|at| vec![Value::Int4(*at)]).collect();
+    let locked =
+        txn.lock(&FragmentRef { table: table.clone(), at: 0 }, &keys, LockMode::Exclusive, LockWait::Wait).await?;
+    let mut changes = vec![];
+    for (at, stored) in changed.into_iter().zip(locked) {
+        if stored.row != old.get(&at).map(|position| position.row(at)) {
+            return Err(taken_by_another());
+        }
+        let new = new[&at].row(at);
+        changes.push(match stored.row {
+            Some(old) => RowChange::Update { old, new },
+            None => RowChange::Insert(new),
+        });
+    }
+    txn.write(&table, changes).await
+}
+
+pub(crate) fn taken_by_another() -> Error {
+    Error::new(ErrorKind::SerializationFailure, "somebody else works on the same events")
+}

@@ -1,0 +1,252 @@
+//! A consumer of a topic at a broker: records are fetched, and what it makes of them is committed together with its offsets.
+//!
+//! Invariants: an offset passes a record only in the transaction that has its effects or sets it aside. After any error the subscription is
+//! dropped, and the next one begins at the stored offsets. Where the broker has lost what waits, it stops and says so.
+
+use super::batch::{Batch, Source, ended, parsed, reason, run};
+use super::offsets::{self, Position, Positions, taken_by_another};
+use crate::broker;
+use crate::clock;
+use crate::ddl::quoted;
+use crate::pg::functions::definitions::quote_ident;
+use crate::session::{SqlSession, events_table, relation_of};
+use atoll_model::{BrokerTopic, Error, ErrorKind, Result, Row, SqlType, Table, Value};
+use atoll_ports::broker::{Broker, Reader, Record};
+use atoll_ports::site::RowChange;
+use datafusion::catalog::TableProvider;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How often the broker is asked how far its partitions go, and the tables whether somebody has changed them.
+const SURVEY: Duration = Duration::from_secs(1);
+
+/// Records that are tried again at once.
+const AGAIN: usize = 100;
+
+/// A consumer's way through a topic.
+pub(super) struct Subscription {
+    broker: Arc<dyn Broker>,
+    reader: Box<dyn Reader>,
+    /// As they are stored. The reader is at their offsets.
+    positions: Positions,
+    surveyed: Instant,
+}
+
+/// A record, and its event or why it is none.
+type Decoded = (Record, Result<Row>);
+
+/// The topic of a batch's consumer.
+fn topic<'c>(batch: &Batch<'c>) -> Result<(&'c Arc<Table>, &'c BrokerTopic)> {
+    let id = batch.consumer.topic;
+    batch
+        .catalog
+        .tables
+        .get(&id)
+        .zip(batch.catalog.at_broker(id))
+        .ok_or_else(|| Error::internal("a consumer has no topic"))
+}
+
+fn decoded(batch: &Batch<'_>, records: Vec<Record>) -> Result<Vec<Decoded>> {
+    let (table, at) = topic(batch)?;
+    let with_event = |record| {
+        let event = broker::event(table, at, &record);
+        (record, event)
+    };
+    Ok(records.into_iter().map(with_event).collect())
+}
+
+fn next_offsets(positions: &Positions) -> Vec<i64> {
+    positions.values().map(|position| position.next).collect()
+}
+
+impl Subscription {
+    /// Works on the next records, for which it waits a moment.
+    pub(super) async fn step(last: Option<Subscription>, batch: &Batch<'_>) -> Result<Subscription> {
+        let (broker, at) = batch.engine.outside.broker(batch.catalog, batch.consumer.topic)?;
+        let mut this = match last.filter(|last| Arc::ptr_eq(&last.broker, &broker)) {
+            Some(last) if last.surveyed.elapsed() < SURVEY => last,
+            last => {
+                retry(batch).await?;
+                let positions = survey(batch, &*broker, at).await?;
+                let reader = match last.filter(|last| next_offsets(&last.positions) == next_offsets(&positions)) {
+                    Some(last) => last.reader,
+                    None => broker.read(&at.name, &next_offsets(&positions)).await?,
+                };
+                Subscription { broker, reader, positions, surveyed: Instant::now() }
+            }
+        };
+        let fetched = this.reader.fetch().await?;
+        batch.work_on(&mut this.positions, &decoded(batch, fetched.records)?).await?;
+        // Behind the last records there may be offsets without any.
+        let mut passed = this.positions.clone();
+        passed.values_mut().zip(fetched.offsets).for_each(|(position, offset)| position.next = offset);
+        store(batch, &this.positions, &passed).await?;
+        Ok(Subscription { positions: passed, ..this })
+    }
+
+    /// Whether nothing waits.
+    pub(super) fn is_idle(&self) -> bool {
+        offsets::backlog(&self.positions).0 == 0
+    }
+}
+
+async fn store(batch: &Batch<'_>, old: &Positions, new: &Positions) -> Result<()> {
+    if old == new {
+        return Ok(());
+    }
+    let mut session = batch.session()?;
+    let done = offsets::replace(&session.begin_statement().await?, batch.consumer, old, new).await;
+    ended(session, done).await
+}
+
+/// Brings the stored positions up to date with what the broker has: a new partition is read from its oldest record.
+async fn survey(batch: &Batch<'_>, broker: &dyn Broker, at: &BrokerTopic) -> Result<Positions> {
+    let mut session = batch.session()?;
+    let stored = offsets::read(&session.begin_statement().await?, batch.consumer).await;
+    let stored = ended(session, stored).await?;
+    let (mut positions, mut gaps, mut seeks) = (Positions::new(), vec![], vec![]);
+    for (partition, extent) in (0..).zip(broker.extents(&at.name).await?) {
+        let new = Position { next: extent.start, end: extent.start, since: clock::now() };
+        let old = stored.get(&partition).copied().unwrap_or(new);
+        let begins_to_wait = old.end <= old.next && old.next < extent.end;
+        let since = if begins_to_wait { new.since } else { old.since };
+        positions.insert(partition, Position { end: extent.end, since, ..old });
+        if !(extent.start..=extent.end).contains(&old.next) {
+            gaps.push(format!(
+                "partition {partition} has offsets {} to {}, and {} is next",
+                extent.start, extent.end, old.next
+            ));
+            seeks.push(format!("PARTITION {partition} TO {}", extent.start));
+        }
+    }
+    store(batch, &stored, &positions).await?;
+    let (waiting, since) = offsets::backlog(&positions);
+    batch.show_backlog(waiting, since);
+    if gaps.is_empty() {
+        return Ok(positions);
+    }
+    let (name, gaps, seeks) = (quote_ident(&batch.consumer.definition.name), gaps.join("; "), seeks.join(", "));
+    let message = format!(
+        "topic \"{}\" at site \"{}\" has lost records ({gaps}); to go on without them: ALTER CONSUMER {name} SEEK {seeks}",
+        at.name, at.site
+    );
+    Err(Error::new(ErrorKind::NotInPrerequisiteState, message))
+}
+
+/// Works on the records that were set aside and are to be tried again.
+async fn retry(batch: &Batch<'_>) -> Result<()> {
+    let rejected = quoted(&batch.consumer.definition.rejected());
+    let find = format!(
+        "SELECT partition, record_offset, record_at, value FROM {rejected} WHERE retry \
+         ORDER BY partition, record_offset LIMIT {AGAIN}"
+    );
+    loop {
+        let mut session = batch.session()?;
+        let found = run(&mut *session, parsed(&find)?, &[]).await;
+        let record = |row: Row| match <[Value; 4]>::try_from(row) {
+            Ok([Value::Int4(partition), Value::Int8(offset), Value::TimestampTz(time), Value::Bytea(value)]) => {
+                Ok(Record { partition, offset, time, value })
+            }
+            _ => Err(Error::internal("a record that was set aside is not what it should be")),
+        };
+        let records = ended(session, found).await?.rows.into_iter().map(record).collect::<Result<Vec<_>>>()?;
+        if records.is_empty() {
+            return Ok(());
+        }
+        batch.work_on(&mut Retried, &decoded(batch, records)?).await?;
+    }
+}
+
+/// Sets those records aside that are no events, and gives the others.
+async fn events(batch: &Batch<'_>, session: &mut SqlSession, records: &[Decoded]) -> Result<Arc<dyn TableProvider>> {
+    for (record, error) in records.iter().filter_map(|(record, event)| Some((record, event.as_ref().err()?))) {
+        set_aside(batch, session, record, error).await?;
+    }
+    let events: Vec<&Row> = records.iter().filter_map(|(_, event)| event.as_ref().ok()).collect();
+    relation_of(topic(batch)?.0, &events)
+}
+
+async fn set_aside(batch: &Batch<'_>, session: &mut SqlSession, record: &Record, error: &Error) -> Result<()> {
+    let txn = session.begin_statement().await?;
+    let table = events_table(&txn, batch.consumer.rejected)?;
+    let mut new = vec![Value::Int4(record.partition), Value::Int8(record.offset)];
+    // It is there already if the consumer was led back to it.
+    let old = txn.find_unique(&table, None, &new).await?;
+    new.extend([Value::TimestampTz(record.time), Value::Bytea(record.value.clone()), Value::Bool(false)]);
+    new.push(Value::TimestampTz(clock::now()));
+    new.extend(reason(error));
+    let change = match old {
+        Some((_, old)) => RowChange::Update { old, new },
+        None => RowChange::Insert(new),
+    };
+    txn.write(&table, vec![change]).await
+}
+
+/// Where records wait.
+trait Queue: Send + Sync {
+    /// Lets some wait no longer, if the session commits.
+    fn remove(
+        &self,
+        batch: &Batch<'_>,
+        session: &mut SqlSession,
+        records: &[Decoded],
+    ) -> impl Future<Output = Result<()>> + Send;
+
+    /// It has.
+    fn removed(&mut self, _records: &[Decoded]) {}
+}
+
+impl Queue for Positions {
+    async fn remove(&self, batch: &Batch<'_>, session: &mut SqlSession, records: &[Decoded]) -> Result<()> {
+        let mut behind = self.clone();
+        behind.removed(records);
+        offsets::replace(&session.begin_statement().await?, batch.consumer, self, &behind).await
+    }
+
+    fn removed(&mut self, records: &[Decoded]) {
+        for (record, _) in records {
+            let next = record.offset + 1;
+            self.entry(record.partition)
+                .and_modify(|at| *at = Position { next, end: at.end.max(next), since: record.time });
+        }
+    }
+}
+
+/// The records that were set aside.
+struct Retried;
+
+impl Queue for Retried {
+    async fn remove(&self, batch: &Batch<'_>, session: &mut SqlSession, records: &[Decoded]) -> Result<()> {
+        let rejected = quoted(&batch.consumer.definition.rejected());
+        let delete = format!("DELETE FROM {rejected} WHERE partition = $1 AND record_offset = $2 AND retry");
+        for (record, _) in records {
+            let key = [(SqlType::Int4, Value::Int4(record.partition)), (SqlType::Int8, Value::Int8(record.offset))];
+            if run(session, parsed(&delete)?, &key).await?.count != 1 {
+                return Err(taken_by_another());
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<Q: Queue> Source<Decoded> for Q {
+    async fn take(
+        &self,
+        batch: &Batch<'_>,
+        session: &mut SqlSession,
+        records: &[Decoded],
+    ) -> Result<Arc<dyn TableProvider>> {
+        self.remove(batch, session, records).await?;
+        events(batch, session, records).await
+    }
+
+    async fn reject(&self, batch: &Batch<'_>, session: &mut SqlSession, record: &Decoded, error: &Error) -> Result<()> {
+        self.remove(batch, session, std::slice::from_ref(record)).await?;
+        set_aside(batch, session, &record.0, error).await
+    }
+
+    fn committed(&mut self, records: &[Decoded]) -> usize {
+        self.removed(records);
+        records.iter().filter(|(_, event)| event.is_err()).count()
+    }
+}

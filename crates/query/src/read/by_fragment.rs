@@ -1,0 +1,80 @@
+//! Aggregates over one table, taken apart into a partial aggregate for each fragment and what combines them.
+//!
+//! Invariant: between such an aggregate and its table are only operators that work row by row, so a partial result depends on its fragment alone.
+
+use super::sites::{asks, combined, partial_of};
+use super::{AtollTable, table_of};
+use datafusion::arrow::array::RecordBatch;
+use datafusion::common::Result;
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
+use datafusion::datasource::{MemTable, provider_as_source};
+use datafusion::logical_expr::{Aggregate, LogicalPlan, LogicalPlanBuilder};
+use std::sync::Arc;
+
+/// An aggregate that can be computed fragment by fragment.
+pub(crate) struct ByFragment {
+    aggregate: Aggregate,
+    /// Its first phase, over the whole table.
+    pub(crate) partial: LogicalPlan,
+    pub(crate) table: AtollTable,
+}
+
+fn only_table(plan: &LogicalPlan) -> Option<&AtollTable> {
+    match plan {
+        _ if asks(plan) => None,
+        LogicalPlan::TableScan(scan) if scan.fetch.is_none() => table_of(scan),
+        LogicalPlan::Filter(filter) => only_table(&filter.input),
+        LogicalPlan::Projection(projection) => only_table(&projection.input),
+        LogicalPlan::SubqueryAlias(alias) => only_table(&alias.input),
+        _ => None,
+    }
+}
+
+impl ByFragment {
+    /// Those of an optimized plan.
+    pub(crate) fn all(plan: &LogicalPlan) -> Result<Vec<ByFragment>> {
+        let mut found = vec![];
+        plan.apply(|node| {
+            if let LogicalPlan::Aggregate(aggregate) = node
+                && let Some(table) = only_table(&aggregate.input).filter(|_| !asks(node))
+                && let Some(partial) = partial_of(aggregate)?
+            {
+                // Under names of its own: two groups may have the same in different relations.
+                let columns = partial.schema().columns().into_iter().enumerate();
+                let columns = columns.map(|(at, column)| datafusion::logical_expr::col(column).alias(format!("c{at}")));
+                let partial = LogicalPlanBuilder::from(partial).project(columns)?.build()?;
+                found.push(ByFragment { aggregate: aggregate.clone(), partial, table: table.clone() });
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        Ok(found)
+    }
+
+    /// The first phase over one fragment.
+    pub(crate) fn of_fragment(&self, at: usize) -> Result<LogicalPlan> {
+        let mut table = self.table.clone();
+        table.fragment = Some(at);
+        let source = provider_as_source(Arc::new(table));
+        let narrowed = self.partial.clone().transform_up(|mut node| {
+            if let LogicalPlan::TableScan(scan) = &mut node {
+                scan.source = source.clone();
+            }
+            Ok(Transformed::yes(node))
+        });
+        narrowed.data()
+    }
+
+    /// A plan in which the aggregate is made of the partial results of all fragments.
+    pub(crate) fn replace(&self, plan: LogicalPlan, partials: Vec<RecordBatch>) -> Result<LogicalPlan> {
+        let schema = partials.first().map_or_else(|| self.partial.schema().inner().clone(), RecordBatch::schema);
+        let rows = provider_as_source(Arc::new(MemTable::try_new(schema, vec![partials])?));
+        let whole = combined(&self.aggregate, LogicalPlanBuilder::scan("partials", rows, None)?.build()?)?;
+        plan.transform_down(|node| match (&node, &whole) {
+            (LogicalPlan::Aggregate(aggregate), Some(whole)) if *aggregate == self.aggregate => {
+                Ok(Transformed::new(whole.clone(), true, TreeNodeRecursion::Jump))
+            }
+            _ => Ok(Transformed::no(node)),
+        })
+        .data()
+    }
+}

@@ -1,0 +1,83 @@
+//! The groups of a small plan.
+//!
+//! Invariant: a group that is wanted has all of its rows.
+
+use super::Step;
+use super::formula::{self, Arguments, Formula};
+use super::node::{self, Node, Wanted};
+use datafusion::arrow::array::{Array as _, ArrayRef, RecordBatch, UInt32Array};
+use datafusion::arrow::compute::take_arrays;
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::arrow::row::{RowConverter, SortField};
+use datafusion::common::{HashMap, ScalarValue};
+use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
+use std::sync::Arc;
+
+pub(super) struct Group {
+    pub(super) input: Node,
+    pub(super) keys: Vec<Formula>,
+    pub(super) functions: Vec<Function>,
+}
+
+/// A call of an aggregate function.
+pub(super) struct Function {
+    pub(super) function: Arc<AggregateFunctionExpr>,
+    pub(super) arguments: Vec<Formula>,
+    pub(super) filter: Option<Formula>,
+}
+
+/// What makes bytes of such columns' rows that are equal where the rows are.
+pub(super) fn comparable(columns: &[ArrayRef]) -> Step<RowConverter> {
+    Ok(RowConverter::new(columns.iter().map(|column| SortField::new(column.data_type().clone())).collect())?)
+}
+
+impl Group {
+    pub(super) fn of_input(&self, wanted: &Wanted) -> Wanted {
+        Wanted { first: None, ..wanted.of_input(|at| self.keys.get(at)?.column()) }
+    }
+
+    pub(super) fn apply(&self, rows: &RecordBatch, arguments: &Arguments<'_>, schema: &SchemaRef) -> Step<RecordBatch> {
+        let keys = formula::columns(&self.keys, rows, arguments)?;
+        // Without keys there is one group, of no rows too.
+        let groups = if keys.is_empty() { vec![(0..).take(rows.num_rows()).collect()] } else { groups(&keys)? };
+        if groups.is_empty() {
+            return Ok(RecordBatch::new_empty(schema.clone()));
+        }
+        let firsts: UInt32Array = groups.iter().filter_map(|group| group.first().copied()).collect();
+        let mut columns = take_arrays(&keys, &firsts, None)?;
+        for function in &self.functions {
+            columns.push(function.apply(rows, &groups, arguments)?);
+        }
+        node::batch(schema, columns, groups.len())
+    }
+}
+
+/// The positions of each group's rows.
+fn groups(keys: &[ArrayRef]) -> Step<Vec<Vec<u32>>> {
+    let keys = comparable(keys)?.convert_columns(keys)?;
+    let (mut groups, mut numbers) = (Vec::<Vec<u32>>::new(), HashMap::new());
+    for (at, key) in (0..).zip(&keys) {
+        let number = *numbers.entry(key).or_insert(groups.len());
+        groups.resize_with(numbers.len(), Vec::new);
+        groups[number].push(at);
+    }
+    Ok(groups)
+}
+
+impl Function {
+    fn apply(&self, rows: &RecordBatch, groups: &[Vec<u32>], arguments: &Arguments<'_>) -> Step<ArrayRef> {
+        let values = formula::columns(&self.arguments, rows, arguments)?;
+        let filter = self.filter.as_ref().map(|filter| filter.holds(rows, arguments)).transpose()?;
+        let counts = |at: &u32| filter.as_ref().is_none_or(|f| f.is_valid(*at as usize) && f.value(*at as usize));
+        let mut results = Vec::with_capacity(groups.len());
+        for group in groups {
+            let mut accumulator = self.function.create_accumulator()?;
+            let positions = UInt32Array::from(group.iter().copied().filter(counts).collect::<Vec<_>>());
+            if !positions.is_empty() {
+                accumulator.update_batch(&take_arrays(&values, &positions, None)?)?;
+            }
+            results.push(accumulator.evaluate()?);
+        }
+        Ok(ScalarValue::iter_to_array(results)?)
+    }
+}

@@ -1,0 +1,139 @@
+//! The join of a small plan: the side that costs less is read, and its keys are what is wanted of the other.
+//!
+//! Invariant: only the side that is read first may be cut, and each of its rows meets all of its partners.
+
+use super::formula::{self, Formula};
+use super::group::comparable;
+use super::node::{self, Node, Rows, Wanted};
+use super::{Run, Step, Stop};
+use datafusion::arrow::array::{ArrayRef, RecordBatch, UInt32Array};
+use datafusion::arrow::compute::take_arrays;
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::common::HashMap;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Inner,
+    Left,
+    Semi,
+    Anti,
+}
+
+pub(super) struct Side {
+    pub(super) node: Node,
+    pub(super) keys: Vec<Formula>,
+}
+
+pub(super) struct Join {
+    pub(super) kind: Kind,
+    pub(super) left: Side,
+    pub(super) right: Side,
+    /// A further condition, over `pairs`.
+    pub(super) filter: Option<Formula>,
+    /// The columns of both sides.
+    pub(super) pairs: SchemaRef,
+}
+
+/// The rows of a side, and their keys.
+struct Read {
+    rows: Rows,
+    keys: Vec<ArrayRef>,
+}
+
+/// The positions of a left row and of its partner.
+type Pair = (u32, Option<u32>);
+
+impl Side {
+    async fn read(&self, run: &mut Run<'_>, wanted: Wanted) -> Step<Read> {
+        let rows = self.node.run(run, wanted).await?;
+        Ok(Read { keys: formula::columns(&self.keys, &rows.batch, &run.arguments)?, rows })
+    }
+
+    async fn partners(&self, run: &mut Run<'_>, of: &Read, Wanted { mut values, .. }: Wanted) -> Step<Read> {
+        values.extend(self.keys.iter().zip(&of.keys).filter_map(|(key, found)| Some((key.column()?, found.clone()))));
+        self.read(run, Wanted { values, first: None }).await
+    }
+}
+
+impl Join {
+    /// What is wanted of each side.
+    fn of_sides(&self, wanted: &Wanted) -> (Wanted, Wanted) {
+        let width = self.left.node.schema.fields().len();
+        let right =
+            if self.kind == Kind::Inner { wanted.of_input(|at| at.checked_sub(width)) } else { Wanted::default() };
+        (wanted.of_input(|at| (at < width).then_some(at)), right)
+    }
+
+    /// What it costs to begin with each side. Left rows without partners are not found from the right.
+    fn costs(&self, run: &Run<'_>, (left, right): &(Wanted, Wanted)) -> Step<(u64, u64)> {
+        let right =
+            if matches!(self.kind, Kind::Inner | Kind::Semi) { self.right.node.cost(run, right)? } else { u64::MAX };
+        Ok((self.left.node.cost(run, left)?, right))
+    }
+
+    pub(super) fn cost(&self, run: &Run<'_>, wanted: &Wanted) -> Step<u64> {
+        self.costs(run, &self.of_sides(wanted)).map(|(left, right)| left.min(right))
+    }
+
+    pub(super) async fn run(&self, run: &mut Run<'_>, wanted: &Wanted, schema: &SchemaRef) -> Step<Rows> {
+        let wanted = self.of_sides(wanted);
+        let costs = self.costs(run, &wanted)?;
+        let (left, right);
+        if costs.0 <= costs.1 {
+            left = self.left.read(run, wanted.0).await?;
+            right = self.right.partners(run, &left, wanted.1).await?;
+        } else {
+            right = self.right.read(run, wanted.1).await?;
+            left = self.left.partners(run, &right, wanted.0).await?;
+        }
+        let is_cut = left.rows.is_cut || right.rows.is_cut;
+        let mut pairs = equal(run, &left, &right)?;
+        let (left, right) = (&left.rows.batch, &right.rows.batch);
+        if let Some(filter) = &self.filter {
+            let holds = filter.holds(&side_by_side(left, right, &pairs, &self.pairs)?, &run.arguments)?;
+            pairs = pairs.into_iter().zip(&holds).filter_map(|(pair, holds)| holds?.then_some(pair)).collect();
+        }
+        let mut has_partner = vec![false; left.num_rows()];
+        pairs.iter().for_each(|(at, _)| has_partner[*at as usize] = true);
+        let with =
+            |partner: bool| (0u32..).zip(&has_partner).filter(move |(_, has)| **has == partner).map(|(at, _)| at);
+        let batch = match self.kind {
+            Kind::Semi | Kind::Anti => node::take(left, &with(self.kind == Kind::Semi).collect())?,
+            Kind::Inner => side_by_side(left, right, &pairs, schema)?,
+            Kind::Left => {
+                pairs.extend(with(false).map(|at| (at, None)));
+                pairs.sort_unstable();
+                side_by_side(left, right, &pairs, schema)?
+            }
+        };
+        Ok(Rows { batch, is_cut })
+    }
+}
+
+/// The pairs whose keys are equal, and not NULL.
+fn equal(run: &mut Run<'_>, left: &Read, right: &Read) -> Step<Vec<Pair>> {
+    let converter = comparable(&left.keys)?;
+    let (left_keys, right_keys) = (converter.convert_columns(&left.keys)?, converter.convert_columns(&right.keys)?);
+    let mut by_key: HashMap<_, Vec<u32>> = HashMap::new();
+    for (at, key) in (0u32..).zip(&right_keys) {
+        if right.keys.iter().all(|column| column.is_valid(at as usize)) {
+            by_key.entry(key).or_default().push(at);
+        }
+    }
+    let mut pairs = vec![];
+    for (at, key) in (0u32..).zip(&left_keys) {
+        pairs.extend(by_key.get(&key).into_iter().flatten().map(|partner| (at, Some(*partner))));
+        if pairs.len() > run.rows_left {
+            return Err(Stop::GaveUp);
+        }
+    }
+    let each = |side: &Read| side.rows.batch.get_array_memory_size() / side.rows.batch.num_rows().max(1);
+    run.spend(pairs.len(), pairs.len() * (each(left) + each(right)))?;
+    Ok(pairs)
+}
+
+fn side_by_side(left: &RecordBatch, right: &RecordBatch, pairs: &[Pair], schema: &SchemaRef) -> Step<RecordBatch> {
+    let mut columns = take_arrays(left.columns(), &pairs.iter().map(|pair| pair.0).collect::<UInt32Array>(), None)?;
+    columns.extend(take_arrays(right.columns(), &pairs.iter().map(|pair| pair.1).collect::<UInt32Array>(), None)?);
+    node::batch(schema, columns, pairs.len())
+}

@@ -1,0 +1,174 @@
+//! The operators of a small plan, and what one may ask of the one below it.
+//!
+//! Invariant: what is [`Wanted`] allows an operator to give less, and obliges it to nothing.
+
+use super::formula::{self, Formula};
+use super::group::Group;
+use super::join::Join;
+use super::scan::Scan;
+use super::{Run, Step, Stop};
+use datafusion::arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array};
+use datafusion::arrow::compute::{SortColumn, SortOptions, filter_record_batch, lexsort_to_indices, take_arrays};
+use datafusion::arrow::datatypes::{Schema, SchemaRef};
+use datafusion::common::ScalarValue;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+
+/// So many times more rows are asked for when too few of the first ones were left.
+const GROWTH: usize = 4;
+
+pub(super) struct Node {
+    pub(super) operator: Box<Operator>,
+    pub(super) schema: SchemaRef,
+}
+
+pub(super) enum Operator {
+    OneRow,
+    Scan(Scan),
+    Filter(Node, Formula),
+    Project(Node, Vec<Formula>),
+    Sort { input: Node, by: Vec<(Formula, SortOptions)>, fetch: Option<usize> },
+    Limit { input: Node, skip: Option<Formula>, fetch: Option<Formula> },
+    Group(Group),
+    Join(Join),
+}
+
+/// Which rows matter.
+#[derive(Clone, Default)]
+pub(super) struct Wanted {
+    /// Only those that have, in each of these columns, one of the values, which is not NULL.
+    pub(super) values: Vec<(usize, ArrayRef)>,
+    /// Probably only the first ones.
+    pub(super) first: Option<First>,
+}
+
+/// So many rows in the order of some columns; without any, whichever.
+#[derive(Clone)]
+pub(super) struct First {
+    pub(super) rows: usize,
+    pub(super) order: Vec<(usize, SortOptions)>,
+}
+
+impl Wanted {
+    /// What that is to an input, in which columns have other positions, or none.
+    pub(super) fn of_input(&self, position: impl Fn(usize) -> Option<usize>) -> Wanted {
+        let first = self.first.as_ref().and_then(|first| {
+            let order = first.order.iter().map(|(at, options)| Some((position(*at)?, *options)));
+            Some(First { rows: first.rows, order: order.collect::<Option<_>>()? })
+        });
+        let values = self.values.iter().filter_map(|(at, values)| Some((position(*at)?, values.clone())));
+        Wanted { values: values.collect(), first }
+    }
+}
+
+/// What an operator gives.
+pub(super) struct Rows {
+    pub(super) batch: RecordBatch,
+    /// Rows may be missing, of which none comes before one of these in the order of [`Wanted::first`].
+    pub(super) is_cut: bool,
+}
+
+impl Rows {
+    fn all(batch: RecordBatch) -> Rows {
+        Rows { batch, is_cut: false }
+    }
+}
+
+/// A batch, of no columns too. Values of other types than the plan has promised end the run.
+pub(super) fn batch(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Step<RecordBatch> {
+    let options = RecordBatchOptions::new().with_row_count(Some(rows));
+    Ok(RecordBatch::try_new_with_options(schema.clone(), columns, &options)?)
+}
+
+/// The rows at some positions.
+pub(super) fn take(rows: &RecordBatch, positions: &UInt32Array) -> Step<RecordBatch> {
+    batch(rows.schema_ref(), take_arrays(rows.columns(), positions, None)?, positions.len())
+}
+
+impl Node {
+    /// About how many rows are read before any can be looked up by what was read.
+    pub(super) fn cost(&self, run: &Run<'_>, wanted: &Wanted) -> Step<u64> {
+        match &*self.operator {
+            Operator::OneRow => Ok(1),
+            Operator::Scan(scan) => scan.cost(run, wanted),
+            Operator::Filter(input, _) => input.cost(run, wanted),
+            Operator::Project(input, formulas) => input.cost(run, &wanted.of_input(|at| formulas[at].column())),
+            // Nothing can be looked up in them, so they are best read first.
+            Operator::Sort { .. } | Operator::Limit { .. } => Ok(0),
+            Operator::Group(group) => group.input.cost(run, &group.of_input(wanted)),
+            Operator::Join(join) => join.cost(run, wanted),
+        }
+    }
+
+    pub(super) fn run<'a>(&'a self, run: &'a mut Run<'_>, wanted: Wanted) -> BoxFuture<'a, Step<Rows>> {
+        Box::pin(async move {
+            Ok(match &*self.operator {
+                Operator::OneRow => Rows::all(batch(&self.schema, vec![], 1)?),
+                Operator::Scan(scan) => scan.run(run, &wanted, &self.schema).await?,
+                Operator::Filter(input, condition) => {
+                    let Rows { batch, is_cut } = input.run(run, wanted).await?;
+                    Rows { batch: filter_record_batch(&batch, &condition.holds(&batch, &run.arguments)?)?, is_cut }
+                }
+                Operator::Project(input, formulas) => {
+                    let rows = input.run(run, wanted.of_input(|at| formulas[at].column())).await?;
+                    let columns = formula::columns(formulas, &rows.batch, &run.arguments)?;
+                    Rows { batch: batch(&self.schema, columns, rows.batch.num_rows())?, ..rows }
+                }
+                Operator::Sort { input, by, fetch } => {
+                    // A LIMIT that is a parameter is not known to the sort below it.
+                    let asked = wanted.first.filter(|first| first.order.is_empty() && fetch.is_none()).map(|f| f.rows);
+                    let batch = input.sorted(run, by, fetch.or(asked)).await?;
+                    Rows { is_cut: asked == Some(batch.num_rows()), batch }
+                }
+                Operator::Limit { input, skip, fetch } => {
+                    let (skip, fetch) = (count(skip.as_ref(), run)?.unwrap_or(0), count(fetch.as_ref(), run)?);
+                    let end = fetch.map(|fetch| fetch.saturating_add(skip));
+                    let batch = input.with_first(run, end.map(|rows| First { rows, order: vec![] })).await?;
+                    let end = end.unwrap_or(usize::MAX).min(batch.num_rows());
+                    Rows::all(batch.slice(skip.min(end), end.saturating_sub(skip)))
+                }
+                Operator::Group(group) => {
+                    let rows = group.input.run(run, group.of_input(&wanted)).await?;
+                    Rows::all(group.apply(&rows.batch, &run.arguments, &self.schema)?)
+                }
+                Operator::Join(join) => join.run(run, &wanted, &self.schema).await?,
+            })
+        })
+    }
+
+    /// Rows among which are the first ones; `None`: all.
+    async fn with_first(&self, run: &mut Run<'_>, mut first: Option<First>) -> Step<RecordBatch> {
+        let needed = first.as_ref().map_or(0, |first| first.rows);
+        loop {
+            let rows = self.run(run, Wanted { values: vec![], first: first.clone() }).await?;
+            match &mut first {
+                Some(first) if rows.is_cut && rows.batch.num_rows() < needed => first.rows *= GROWTH,
+                _ => return Ok(rows.batch),
+            }
+        }
+    }
+
+    async fn sorted(
+        &self,
+        run: &mut Run<'_>,
+        by: &[(Formula, SortOptions)],
+        fetch: Option<usize>,
+    ) -> Step<RecordBatch> {
+        let order = by.iter().map(|(key, options)| Some((key.column()?, *options))).collect::<Option<Vec<_>>>();
+        let rows = self.with_first(run, fetch.zip(order).map(|(rows, order)| First { rows, order })).await?;
+        let column = |(key, options): &(Formula, SortOptions)| {
+            Ok(SortColumn { values: key.values(&rows, &run.arguments)?, options: Some(*options) })
+        };
+        take(&rows, &lexsort_to_indices(&by.iter().map(column).collect::<Step<Vec<_>>>()?, fetch)?)
+    }
+}
+
+/// The value of a LIMIT or OFFSET.
+fn count(formula: Option<&Formula>, run: &Run<'_>) -> Step<Option<usize>> {
+    let Some(formula) = formula else { return Ok(None) };
+    let values = formula.values(&batch(&Arc::new(Schema::empty()), vec![], 1)?, &run.arguments)?;
+    match ScalarValue::try_from_array(&values, 0)? {
+        ScalarValue::Int64(count) => count.map(usize::try_from).transpose().map_err(|_| Stop::GaveUp),
+        _ => Err(Stop::GaveUp),
+    }
+}

@@ -1,0 +1,176 @@
+//! The scan of a small plan: fragments and access path are chosen for each run, by its parameters and by what is wanted of it.
+//!
+//! Invariant: as everywhere, conditions are used only as far as they are necessary ones, and evaluated again above.
+
+use super::node::{self, First, Rows, Wanted};
+use super::{ROWS, Run, Step, Stop};
+use crate::read::access::Access;
+use crate::read::{predicate, size};
+use crate::rows;
+use atoll_model::{ColumnId, Domain, SqlType, Table, Value};
+use atoll_ports::cluster::FragmentRef;
+use atoll_ports::site::{KeyRange, ScanRequest};
+use datafusion::arrow::array::{ArrayRef, RecordBatch};
+use datafusion::arrow::compute::{SortColumn, concat_batches, lexsort_to_indices};
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::logical_expr::Expr;
+use futures::TryStreamExt as _;
+use std::cmp::Ordering;
+use std::ops::Bound;
+use std::sync::Arc;
+
+pub(super) struct Scan {
+    pub(super) table: Arc<Table>,
+    /// The fragment that was named in place of the table.
+    pub(super) fragment: Option<usize>,
+    /// Positions of the columns that it gives.
+    pub(super) columns: Vec<usize>,
+    pub(super) filters: Vec<Expr>,
+}
+
+/// How a run reads.
+struct Path<'w> {
+    fragments: Vec<usize>,
+    access: Access,
+    /// The first rows of each range are the wanted ones, and whether it has to be read backwards for that.
+    first: Option<(&'w First, bool)>,
+    /// About how many rows that are.
+    rows: u64,
+}
+
+/// Whether the store and Arrow agree about which values of a type are equal, and about their order.
+fn is_plain(ty: &SqlType) -> bool {
+    use SqlType::{Bool, Date, Int2, Int4, Int8, Numeric, Text, Timestamp, TimestampTz, Uuid, Varchar};
+    matches!(
+        ty,
+        Bool | Int2 | Int4 | Int8 | Numeric(_) | Text | Varchar(_) | Uuid | Date | Timestamp(_) | TimestampTz(_)
+    )
+}
+
+/// The values of an array that are not NULL.
+fn domain(values: &ArrayRef, ty: &SqlType) -> Option<Domain> {
+    // A text that is compared with a UUID may be none, and could not be looked for.
+    let fits = |value: &Value| !matches!((ty, value), (SqlType::Uuid, Value::Text(text)) if text.len() != 36);
+    if !is_plain(ty) || *values.data_type() != ty.arrow() {
+        return None;
+    }
+    let valid = (0..values.len()).filter(|at| values.is_valid(*at));
+    let mut values = valid.map(|at| rows::value_at(values, at, ty).ok().filter(fits)).collect::<Option<Vec<_>>>()?;
+    values.sort_by(|a, b| a.compare(b).unwrap_or(Ordering::Equal));
+    values.dedup();
+    Some(Domain::Values(values))
+}
+
+impl Scan {
+    fn path<'w>(&self, run: &Run<'_>, wanted: &'w Wanted) -> Step<Path<'w>> {
+        let table = &self.table;
+        let filters =
+            self.filters.iter().map(|filter| run.arguments.put_into(filter)).collect::<Result<Vec<_>, _>>()?;
+        let mut domains = predicate::domains(table, &filters);
+        for (at, values) in &wanted.values {
+            let column = &table.columns[self.columns[*at]];
+            if let Some(domain) = domain(values, &column.ty) {
+                predicate::narrow(&mut domains, column.id, domain);
+            }
+        }
+        let mut fragments = table.reduce(&domains);
+        fragments.retain(|at| self.fragment.is_none_or(|named| named == *at));
+        let all = fragments.iter().map(|at| run.cluster.statistics(table, table.fragments[*at].id).rows).sum();
+        let mut access = Access::choose(table, &domains, all);
+        let mut rows = size::rows_along(&access, all);
+        let first = wanted.first.as_ref().filter(|first| first.rows < ROWS && !access.unique).and_then(|first| {
+            let order = access.index.and_then(|id| table.index(id)).map_or(&table.key, |index| &index.columns);
+            let along = |order| self.direction(order, first);
+            if let Some(reverse) = along(order).or_else(|| along(&order[access.equal..])) {
+                return Some((first, reverse));
+            }
+            let mut indexes = table.indexes.iter().filter(|_| !access.is_bounded());
+            let (index, reverse) = indexes.find_map(|index| Some((index, along(&index.columns)?)))?;
+            let whole = Access { index: Some(index.id), ..Access::whole() };
+            access = Access::along(&index.columns, whole.index, &domains).unwrap_or(whole);
+            Some((first, reverse))
+        });
+        if let Some((first, _)) = first {
+            rows = rows.min((first.rows * fragments.len() * access.ranges.len()) as u64);
+        }
+        Ok(Path { fragments, access, first, rows })
+    }
+
+    /// Whether an order of the table is the wanted one backwards; `None`: it is another.
+    fn direction(&self, order: &[ColumnId], first: &First) -> Option<bool> {
+        let reverse = first.order.first().is_some_and(|(_, options)| options.descending);
+        let fits = first.order.iter().enumerate().all(|(nth, (at, options))| {
+            let column = &self.table.columns[self.columns[*at]];
+            order.get(nth) == Some(&column.id)
+                && is_plain(&column.ty)
+                && options.descending == reverse
+                && (column.not_null || options.nulls_first == reverse)
+        });
+        fits.then_some(reverse)
+    }
+
+    pub(super) fn cost(&self, run: &Run<'_>, wanted: &Wanted) -> Step<u64> {
+        Ok(self.path(run, wanted)?.rows)
+    }
+
+    pub(super) async fn run(&self, run: &mut Run<'_>, wanted: &Wanted, schema: &SchemaRef) -> Step<Rows> {
+        let Path { fragments, access, first, rows } = self.path(run, wanted)?;
+        // Of a part, nobody knows how large it is without reading it.
+        if !access.is_bounded() && rows > run.rows_left as u64 {
+            return Err(Stop::GaveUp);
+        }
+        run.spend(fragments.len() * access.ranges.len(), 0)?;
+        run.fragments += fragments.len();
+        let mut batches = vec![];
+        for at in fragments {
+            let fragment = FragmentRef { table: self.table.clone(), at };
+            if access.unique && access.index.is_none() {
+                batches.push(self.by_keys(run, &fragment, &access.ranges, schema).await?);
+                continue;
+            }
+            for range in &access.ranges {
+                let (limit, reverse) = first.map_or((run.rows_left + 1, false), |(first, back)| (first.rows, back));
+                let (columns, index, range) = (self.columns.clone(), access.index, range.clone());
+                let request =
+                    ScanRequest { columns, index, range, reverse, limit: Some(limit), batch_size: limit.max(1) };
+                let (_, mut found) = run.txn.scan(&fragment, request).map_err(Stop::Failed)?;
+                while let Some(batch) = found.try_next().await.map_err(Stop::Failed)? {
+                    run.spend(batch.num_rows(), batch.get_array_memory_size())?;
+                    batches.push(batch);
+                }
+            }
+        }
+        let batch = concat_batches(schema, &batches)?;
+        let Some((first, _)) = first.filter(|(first, _)| batch.num_rows() >= first.rows) else {
+            return Ok(Rows { batch, is_cut: false });
+        };
+        if batch.num_rows() == first.rows || first.order.is_empty() {
+            return Ok(Rows { batch: batch.slice(0, first.rows), is_cut: true });
+        }
+        // What was not read of one range may come before what was read of another, but not before the first ones of all.
+        let column =
+            |&(at, options): &(usize, _)| SortColumn { values: batch.column(at).clone(), options: Some(options) };
+        let positions = lexsort_to_indices(&first.order.iter().map(column).collect::<Vec<_>>(), Some(first.rows))?;
+        Ok(Rows { batch: node::take(&batch, &positions)?, is_cut: true })
+    }
+
+    /// The rows of ranges that are whole keys: to get one costs less than to begin a scan.
+    async fn by_keys(
+        &self,
+        run: &mut Run<'_>,
+        of: &FragmentRef,
+        keys: &[KeyRange],
+        schema: &SchemaRef,
+    ) -> Step<RecordBatch> {
+        let mut found: Vec<Vec<Value>> = Vec::with_capacity(keys.len());
+        for key in keys {
+            let Bound::Included(key) = &key.lower else { return Err(Stop::GaveUp) };
+            if let Some(row) = run.txn.get(of, key).await.map_err(Stop::Failed)? {
+                run.spend(1, row.iter().map(Value::size).sum())?;
+                found.push(self.columns.iter().map(|at| row[*at].clone()).collect());
+            }
+        }
+        let types: Vec<SqlType> = self.columns.iter().map(|at| self.table.columns[*at].ty.clone()).collect();
+        rows::to_batch(schema, &types, &found).map_err(|_| Stop::GaveUp)
+    }
+}

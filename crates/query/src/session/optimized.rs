@@ -1,0 +1,75 @@
+//! What is kept of a query between its runs: its optimized plan with the parameters open, and its small plan if it has one.
+//!
+//! Invariant: it holds for one catalog, by pointer.
+
+use super::describe;
+use crate::read::{self, SmallPlan};
+use atoll_model::{Catalog, Result, SqlType, Value};
+use atoll_ports::cluster::Cluster;
+use datafusion::arrow::datatypes::FieldRef;
+use datafusion::common::ScalarValue;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::LogicalPlan;
+use std::sync::{Arc, OnceLock};
+
+/// A query, optimized.
+pub(super) struct Optimized {
+    pub(super) catalog: Arc<Catalog>,
+    plan: LogicalPlan,
+    /// As what the plan takes its parameters, by position.
+    parameters: Vec<Option<FieldRef>>,
+    small: OnceLock<Option<SmallPlan>>,
+}
+
+impl Optimized {
+    /// # Errors
+    /// A parameter has two types.
+    pub(super) fn new(catalog: Arc<Catalog>, plan: LogicalPlan, parameters: usize) -> Result<Arc<Optimized>> {
+        let mut fields = plan.get_parameter_fields().map_err(read::map_error)?;
+        let parameters = (1..=parameters).map(|number| fields.remove(&format!("${number}")).flatten()).collect();
+        Ok(Arc::new(Optimized { catalog, plan, parameters, small: OnceLock::new() }))
+    }
+
+    /// Whether [`Optimized::compile`] was called.
+    pub(super) fn is_compiled(&self) -> bool {
+        self.small.get().is_some()
+    }
+
+    pub(super) fn compile(&self, state: &SessionState, cluster: &dyn Cluster) {
+        self.small.get_or_init(|| SmallPlan::of(&self.plan, self.parameters.len(), state, cluster));
+    }
+
+    pub(super) fn small(&self) -> Option<&SmallPlan> {
+        self.small.get()?.as_ref()
+    }
+
+    /// Parameters as the plan takes them; `None`: one is missing, or would be rounded, and so compared with something else.
+    pub(super) fn arguments(&self, values: &[Value], types: &[SqlType]) -> Result<Option<Vec<ScalarValue>>> {
+        if values.len() < self.parameters.len() {
+            return Ok(None);
+        }
+        let each = values.iter().zip(types).zip(&self.parameters);
+        each.map(|((value, ty), wanted)| argument(value, ty, wanted.as_ref())).collect()
+    }
+
+    /// The plan with those in place.
+    pub(super) fn with(&self, arguments: Vec<ScalarValue>) -> Result<LogicalPlan> {
+        if arguments.is_empty() {
+            return Ok(self.plan.clone());
+        }
+        self.plan.clone().with_param_values(arguments).and_then(describe::literal_limits).map_err(read::map_error)
+    }
+}
+
+fn argument(value: &Value, ty: &SqlType, wanted: Option<&FieldRef>) -> Result<Option<ScalarValue>> {
+    let scalar = match value {
+        Value::Numeric(unscaled, scale) => ScalarValue::Decimal128(Some(*unscaled), 38, *scale),
+        _ => crate::rows::to_scalar(ty, value)?,
+    };
+    let Some(wanted) = wanted.map(|field| field.data_type()).filter(|wanted| scalar.data_type() != **wanted) else {
+        return Ok(Some(scalar));
+    };
+    let Ok(cast) = scalar.cast_to(wanted) else { return Ok(None) };
+    let same = cast.cast_to(&scalar.data_type()).is_ok_and(|back| back == scalar);
+    Ok(same.then_some(cast))
+}

@@ -1,0 +1,97 @@
+//! What a refresh of a materialized view keeps for the next: each fragment's part of its aggregates.
+//!
+//! Invariant: a part stands in only for a fragment that the statement sees in the same version. Only embedded sites count, as others than
+//! Atoll may write at a database.
+
+use super::context::StatementContext;
+use crate::privileges::Identity;
+use crate::read::{ByFragment, map_error};
+use atoll_model::{Result, SiteEngine, Table};
+use atoll_ports::cluster::{FragmentRef, Version};
+use atoll_ports::site::Isolation;
+use datafusion::arrow::array::RecordBatch;
+use datafusion::logical_expr::LogicalPlan;
+use futures::TryStreamExt as _;
+use metrics::counter;
+use std::sync::Arc;
+
+/// What a part takes beside its rows, about.
+const ALWAYS: usize = 2048;
+
+/// A partial aggregate, whose it is, and the position of a fragment.
+type Key = (Arc<(LogicalPlan, Identity)>, usize);
+
+struct Part {
+    /// The definition of the table that was read.
+    table: Arc<Table>,
+    version: Vec<Version>,
+    batches: Vec<RecordBatch>,
+    bytes: usize,
+}
+
+/// The parts that are kept, within a bound.
+pub(super) struct Partials {
+    parts: moka::sync::Cache<Key, Arc<Part>>,
+    capacity: usize,
+}
+
+impl Partials {
+    /// Of at most so many bytes.
+    pub(super) fn new(capacity: u64) -> Self {
+        let weigh = |_: &Key, part: &Arc<Part>| u32::try_from(part.bytes).unwrap_or(u32::MAX);
+        let parts = moka::sync::Cache::builder().max_capacity(capacity).weigher(weigh).build();
+        Partials { parts, capacity: usize::try_from(capacity).unwrap_or(usize::MAX) }
+    }
+
+    /// An optimized plan, which depends on nothing but its tables, with the parts in the place of what they were made of.
+    pub(super) async fn put_into(&self, cx: &StatementContext, mut plan: LogicalPlan) -> Result<LogicalPlan> {
+        if cx.txn.options().isolation != Isolation::ReadCommitted || cx.txn.has_writes() {
+            return Ok(plan);
+        }
+        cx.txn.note_reads();
+        let catalog = cx.txn.catalog();
+        let is_embedded = |site| catalog.sites.get(site).is_some_and(|site| site.engine == SiteEngine::Embedded);
+        for aggregate in &ByFragment::all(&plan).map_err(map_error)? {
+            if aggregate.table.table.fragments.iter().all(|fragment| fragment.replicas.iter().all(is_embedded))
+                && let Some(partials) = self.of(cx, aggregate).await?
+            {
+                plan = aggregate.replace(plan, partials).map_err(map_error)?;
+            }
+        }
+        Ok(plan)
+    }
+
+    /// The parts of all fragments; `None`: they are too large.
+    async fn of(&self, cx: &StatementContext, aggregate: &ByFragment) -> Result<Option<Vec<RecordBatch>>> {
+        let (what, table) = (Arc::new((aggregate.partial.clone(), cx.access.who.clone())), &aggregate.table.table);
+        let (mut all, mut total) = (vec![], 0);
+        for at in aggregate.table.all_fragments() {
+            let key = (what.clone(), at);
+            let version = cx.txn.versions(&[FragmentRef { table: table.clone(), at }]).await?;
+            let kept =
+                self.parts.get(&key).filter(|part| Some(&part.version) == version.as_ref() && part.table == *table);
+            counter!("atoll_refresh_fragments_total", "outcome" => if kept.is_some() { "kept" } else { "read" })
+                .increment(1);
+            if let Some(part) = kept {
+                total += part.bytes;
+                all.extend_from_slice(&part.batches);
+                continue;
+            }
+            let (_, mut stream) = cx.execute(&aggregate.of_fragment(at).map_err(map_error)?).await?;
+            let (mut batches, mut bytes) = (vec![], ALWAYS);
+            while let Some(batch) = stream.try_next().await? {
+                bytes += batch.get_array_memory_size();
+                if total + bytes > self.capacity {
+                    return Ok(None);
+                }
+                batches.push(batch);
+            }
+            total += bytes;
+            all.extend_from_slice(&batches);
+            if let Some(version) = version {
+                self.parts.insert(key, Arc::new(Part { table: table.clone(), version, batches, bytes }));
+            }
+        }
+        Ok(Some(all))
+    }
+}

@@ -1,0 +1,116 @@
+//! A query's run: by its small plan if that comes to an end, or else the general way.
+//!
+//! Invariant: an error of the first batch is the statement's, so that it can be run again before the client has seen anything.
+
+use super::bound::Bound;
+use super::context::{self, StatementContext};
+use super::preparing::same_columns;
+use super::settings::Settings;
+use super::{SqlSession, deadline, locking, shared, timed_out};
+use crate::dml;
+use crate::pg::parse::Statement;
+use atoll_model::{Error, ErrorKind, Result, Value};
+use atoll_ports::cluster::Transaction;
+use atoll_ports::session::{BatchStream, Canceller, Execution, Prepared};
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::common::runtime::SpawnedTask;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::sql::sqlparser::ast::Statement as Ast;
+use futures::{StreamExt as _, stream};
+use std::pin::Pin;
+use std::sync::Arc;
+
+impl SqlSession {
+    /// As [`guarded`].
+    pub(super) fn guard(&self, stream: BatchStream) -> BatchStream {
+        guarded(&self.canceller, &self.settings, stream)
+    }
+
+    pub(super) async fn query(
+        &mut self,
+        txn: &Arc<dyn Transaction>,
+        bound: &Arc<Bound>,
+        prepared: &Arc<Prepared>,
+        params: Vec<Value>,
+    ) -> Result<Execution> {
+        if bound.locks || bound.shares {
+            return Box::pin(settled(self.context(txn, bound, params)?, bound, prepared)).await;
+        }
+        let optimized = match bound.optimized(&txn.catalog()).filter(|optimized| optimized.is_compiled()) {
+            Some(optimized) => optimized,
+            None => Box::pin(bound.optimize(&self.context(txn, bound, vec![])?)).await?,
+        };
+        let small = optimized.small().filter(|_| self.settings.small_plans());
+        let was_brief = small.is_some_and(|small| small.is_brief());
+        if let Some(small) = small
+            && let Some(arguments) = optimized.arguments(&params, &bound.param_types)?
+            && let Some(batch) = small.run(&**txn, &*self.engine.cluster, arguments).await?
+        {
+            return answer(prepared, batch.schema(), stream::iter((batch.num_rows() > 0).then_some(Ok(batch))).boxed());
+        }
+        let (cx, bound, prepared) = (self.context(txn, bound, params)?, bound.clone(), prepared.clone());
+        let general = Box::pin(async move { begun(&cx, &bound.plan(&cx).await?, &prepared).await });
+        // What was taken for brief has begun on a thread that other connections wait for.
+        let Some(workers) = self.engine.workers.get().filter(|_| was_brief) else { return general.await };
+        let task = {
+            let _there = workers.enter();
+            SpawnedTask::spawn(general)
+        };
+        task.join_unwind().await.unwrap_or_else(|_| Err(Error::new(ErrorKind::AdminShutdown, "the server is stopping")))
+    }
+}
+
+/// Runs a query of which parts have to run before it is planned: they lock rows, or must run once.
+async fn settled(cx: StatementContext, bound: &Bound, prepared: &Prepared) -> Result<Execution> {
+    let Statement::Sql(ast) = bound.statement.as_ref() else { return Err(Error::internal("not a query")) };
+    let mut ast = ast.as_ref().clone();
+    dml::params::substitute(&mut ast, &cx.param_types, &cx.params)?;
+    locking::settle_subqueries(&cx, &mut ast).await?;
+    shared::settle(&cx, &mut ast).await?;
+    if let Ast::Query(query) = &ast
+        && !query.locks.is_empty()
+    {
+        let (_, rows) = locking::run(&cx, query).await?;
+        return Ok(Execution::Rows { columns: prepared.columns.clone(), rows, tag: "SELECT" });
+    }
+    let plan = context::plan(&cx.state, ast).await?;
+    begun(&cx, &cx.engine.optimize(&cx.state, &plan)?, prepared).await
+}
+
+/// Runs a plan up to its first batch.
+async fn begun(cx: &StatementContext, plan: &LogicalPlan, prepared: &Prepared) -> Result<Execution> {
+    let (schema, stream) = cx.execute(plan).await?;
+    let mut stream = guarded(&cx.canceller, &cx.access.settings, stream).peekable();
+    if let Some(Err(error)) = Pin::new(&mut stream).next_if(Result::is_err).await {
+        return Err(error);
+    }
+    answer(prepared, schema, stream.boxed())
+}
+
+fn answer(prepared: &Prepared, schema: SchemaRef, stream: BatchStream) -> Result<Execution> {
+    same_columns(prepared, context::types_of(&schema)?.iter())?;
+    Ok(Execution::Batches { columns: prepared.columns.clone(), schema, stream, tag: "SELECT" })
+}
+
+/// Ends a stream when the user cancels or `statement_timeout` passes.
+fn guarded(canceller: &Arc<Canceller>, settings: &Settings, stream: BatchStream) -> BatchStream {
+    let canceller = canceller.clone();
+    let timeout = settings.statement_timeout();
+    let stop = async move {
+        tokio::select! {
+            () = canceller.cancelled() => context::cancelled(),
+            () = deadline(timeout) => timed_out(),
+        }
+    };
+    stream::unfold((stream, Box::pin(stop), false), |(mut stream, mut stop, ended)| async move {
+        if ended {
+            return None;
+        }
+        tokio::select! {
+            biased;
+            error = &mut stop => Some((Err(error), (stream, stop, true))),
+            item = stream.next() => item.map(|i| { let ended = i.is_err(); (i, (stream, stop, ended)) }),
+        }
+    })
+    .boxed()
+}
