@@ -2,7 +2,9 @@
 //!
 //! Invariant: nothing here decides anything that the port's contract leaves open; an adapter translates.
 
+mod http;
 mod kafka;
+pub mod logs;
 mod nearby;
 pub mod objects;
 mod redis;

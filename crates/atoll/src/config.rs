@@ -37,6 +37,8 @@ pub struct ServeConfig {
     pub lock_timeout: Span,
     /// Whether a commit is on disk before it is acknowledged.
     pub synchronous_commit: bool,
+    /// Whether statements are counted for `atoll.statements` and `atoll.history`.
+    pub statistics: bool,
     /// How long running statements may finish after SIGTERM.
     pub shutdown_grace: Span,
     /// What is logged, and how.
@@ -94,6 +96,8 @@ pub struct LogConfig {
     pub level: String,
     /// Lines for people or objects for machines.
     pub format: LogFormat,
+    /// The URL of a collector that gets the log as well.
+    pub send: Option<String>,
 }
 
 /// The form of a log line.
@@ -163,6 +167,7 @@ impl Default for ServeConfig {
             cluster: ClusterConfig::default(),
             lock_timeout: Span::seconds(30),
             synchronous_commit: true,
+            statistics: true,
             shutdown_grace: Span::seconds(10),
             log: LogConfig::default(),
             tls: TlsConfig::default(),
@@ -190,7 +195,7 @@ impl Default for ClusterConfig {
 
 impl Default for LogConfig {
     fn default() -> Self {
-        Self { level: "info".into(), format: LogFormat::Text }
+        Self { level: "info".into(), format: LogFormat::Text, send: None }
     }
 }
 

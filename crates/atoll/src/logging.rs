@@ -1,15 +1,24 @@
-//! Structured logs: one `tracing` subscriber for the process, text or JSON, on standard error.
+//! Structured logs: one `tracing` subscriber for the process, text or JSON, on standard error; and at a collector, if one is named.
+
+mod send;
 
 use std::io;
 
+use atoll_adapters::logs::Collector;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::prelude::*;
 
-use crate::config::{ConfigError, LogConfig, LogFormat};
+use crate::config::{ConfigError, LogFormat, ServeConfig};
 use crate::term;
 
 /// Installs the subscriber; refuses a filter that does not parse.
-pub fn init(config: &LogConfig) -> Result<(), ConfigError> {
+pub fn init(server: &ServeConfig) -> Result<Option<send::Sender>, ConfigError> {
+    let config = &server.log;
+    let instance = server.node_id.map_or_else(|| server.sql_addr.to_string(), |node| format!("node {node}"));
+    let collector = config.send.as_deref().map(|url| Collector::open(url, instance)).transpose();
+    let (queue, sender) =
+        collector.map_err(|why| ConfigError::Invalid(format!("log.send: {why}")))?.map(send::to).unzip();
     let filter = EnvFilter::try_new(directives(&config.level))
         .map_err(|e| ConfigError::Invalid(format!("log level `{}` is not valid: {e}", config.level)))?;
     let builder = tracing_subscriber::fmt()
@@ -17,10 +26,10 @@ pub fn init(config: &LogConfig) -> Result<(), ConfigError> {
         .with_writer(io::stderr)
         .with_ansi(term::colours(&io::stderr()));
     let installed = match config.format {
-        LogFormat::Text => builder.try_init(),
-        LogFormat::Json => builder.json().flatten_event(true).try_init(),
+        LogFormat::Text => builder.finish().with(queue).try_init(),
+        LogFormat::Json => builder.json().flatten_event(true).finish().with(queue).try_init(),
     };
-    installed.map_err(|e| ConfigError::Invalid(format!("logging cannot be set up: {e}")))
+    installed.map(|()| sender).map_err(|e| ConfigError::Invalid(format!("logging cannot be set up: {e}")))
 }
 
 /// A bare level is Atoll's own; what it is built on is heard from warnings on, but for `openraft`, which repeats several times a second that a node

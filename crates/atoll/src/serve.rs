@@ -53,13 +53,21 @@ impl StopSignals {
 
 /// Runs the server until a signal.
 pub async fn run(args: ServeArgs) -> ExitCode {
-    let config = match args.resolve().and_then(|c| logging::init(&c.log).map(|()| c)) {
-        Ok(config) => config,
+    let (config, log) = match args.resolve().and_then(|c| logging::init(&c).map(|log| (c, log))) {
+        Ok(both) => both,
         Err(error) => {
             term::fail(error);
             return ExitCode::from(2);
         }
     };
+    let status = serve(&config).await;
+    if let Some(log) = log {
+        log.finish().await;
+    }
+    status
+}
+
+async fn serve(config: &ServeConfig) -> ExitCode {
     for variable in unknown_variables() {
         tracing::warn!(variable, "this variable sets nothing; is it misspelt?");
     }
@@ -71,7 +79,7 @@ pub async fn run(args: ServeArgs) -> ExitCode {
         }
     };
     let server = tokio::select! {
-        started = wiring::start(&config) => match started {
+        started = wiring::start(config) => match started {
             Ok(server) => server,
             Err(error) => {
                 term::fail(format_args!("cannot start: {error}"));
@@ -92,7 +100,7 @@ pub async fn run(args: ServeArgs) -> ExitCode {
     );
     let name = signals.next().await;
     tracing::info!(signal = name, grace = %config.shutdown_grace, "stopping");
-    if stop(server, &config, signals.again()).await {
+    if stop(server, config, signals.again()).await {
         tracing::info!("stopped");
     } else {
         tracing::warn!("stopped without waiting for every statement to end");

@@ -72,6 +72,9 @@ pub struct ServeArgs {
     /// Whether a commit is on disk before it is acknowledged [default: true]
     #[arg(long, env = "ATOLL_SYNCHRONOUS_COMMIT", value_name = "BOOL")]
     synchronous_commit: Option<bool>,
+    /// Whether statements are counted for atoll.statements and atoll.history [default: true]
+    #[arg(long, env = "ATOLL_STATISTICS", value_name = "BOOL")]
+    statistics: Option<bool>,
     /// Let running statements finish for this long when stopping [default: 10s]
     #[arg(long, env = "ATOLL_SHUTDOWN_GRACE", value_name = "TIME")]
     shutdown_grace: Option<Span>,
@@ -81,6 +84,9 @@ pub struct ServeArgs {
     /// The form of log lines [default: text]
     #[arg(long, env = "ATOLL_LOG_FORMAT", value_name = "FORMAT")]
     log_format: Option<LogFormat>,
+    /// Send the log to otlp+http://HOST:PORT or elasticsearch+http://HOST:PORT/INDEX as well
+    #[arg(long, env = "ATOLL_LOG_SEND", value_name = "URL", hide_env_values = true)]
+    log_send: Option<String>,
     /// The server's certificate chain, a PEM file
     #[arg(long, env = "ATOLL_TLS_CERT", value_name = "FILE")]
     tls_cert: Option<PathBuf>,
@@ -160,9 +166,11 @@ impl ServeArgs {
         set(&mut c.cluster.compress, self.cluster_compress);
         set(&mut c.lock_timeout, self.lock_timeout);
         set(&mut c.synchronous_commit, self.synchronous_commit);
+        set(&mut c.statistics, self.statistics);
         set(&mut c.shutdown_grace, self.shutdown_grace);
         set(&mut c.log.level, self.log_level);
         set(&mut c.log.format, self.log_format);
+        set(&mut c.log.send, self.log_send.map(Some));
         set(&mut c.tls.cert, self.tls_cert.map(Some));
         set(&mut c.tls.key, self.tls_key.map(Some));
         set(&mut c.limits.connections, self.limits_connections);

@@ -194,6 +194,7 @@ pub fn sql_engine(node: Arc<dyn Cluster>, workspace: Workspace, config: &ServeCo
         lock_timeout: config.lock_timeout.0,
         synchronous_commit: config.synchronous_commit,
         plans: config.cache.plans,
+        statistics: config.statistics,
         answers: config.cache.answers.0,
     };
     let services = Clients::new(config.data.join("blobs"));

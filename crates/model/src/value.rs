@@ -46,17 +46,6 @@ pub enum Value {
 }
 
 impl Value {
-    /// About how many bytes of memory it takes.
-    pub fn size(&self) -> usize {
-        let more = match self {
-            Value::Text(text) => text.len(),
-            Value::Bytea(bytes) => bytes.len(),
-            Value::Array(values) => values.iter().map(Value::size).sum(),
-            _ => 0,
-        };
-        size_of::<Value>() + more
-    }
-
     /// Whether it is NULL.
     pub fn is_null(&self) -> bool {
         matches!(self, Value::Null)

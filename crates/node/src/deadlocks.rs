@@ -33,7 +33,7 @@ const ASKS_SITES: Duration = Duration::from_millis(300);
 const ANSWER: Duration = Duration::from_secs(1);
 
 /// A transaction of any node.
-type Who = (Incarnation, u64);
+pub(crate) type Who = (Incarnation, u64);
 
 /// Whoever holds locks at a participant, as that calls it.
 type Owner = (ParticipantId, u64);
@@ -140,6 +140,20 @@ impl Node {
         if !graph.is_waiting(me) {
             return false;
         }
+        self.complete(&mut graph, asks_sites.then_some(&asked)).await;
+        graph.gives_up(me)
+    }
+
+    /// Who waits for whom, at all nodes and sites.
+    pub(crate) async fn all_waits(&self) -> BTreeSet<(Who, Who)> {
+        let mut graph = Graph { waits: self.own_waits(), shares: self.own_shares(), at_sites: vec![] };
+        self.complete(&mut graph, Some(&BTreeSet::new())).await;
+        let blockers = graph.blockers();
+        graph.waits.iter().flat_map(|waits| blockers(waits.who).into_iter().map(|holds| (waits.who, holds))).collect()
+    }
+
+    /// Adds what the other nodes know, and the sites that were not `asked` yet; `None`: no sites.
+    async fn complete(&self, graph: &mut Graph, asked: Option<&BTreeSet<ParticipantId>>) {
         if let Some(term) = &self.term {
             // Of a node that does not answer, nothing is known: no cycle is found through it.
             let asked = term.others().into_iter().map(async |who| {
@@ -152,11 +166,10 @@ impl Node {
                 graph.shares.extend(there.shares);
             }
         }
-        if asks_sites {
+        if let Some(asked) = asked {
             let others: BTreeSet<_> = graph.waits.iter().flat_map(Waits::participants).collect();
-            graph.at_sites.extend(self.waits_at_sites(others.difference(&asked).copied()).await);
+            graph.at_sites.extend(self.waits_at_sites(others.difference(asked).copied()).await);
         }
-        graph.gives_up(me)
     }
 
     /// Who waits for whom at these participants. Of one that does not answer, nothing is known: no cycle is found through it, and `lock_timeout` ends it.
@@ -204,19 +217,27 @@ impl Graph {
         (!matches!(wants, Some((_, Mode::Exclusive))), who)
     }
 
-    /// Whether a transaction waits for itself, over others of which this holds.
-    fn leads_back(&self, start: Who, through: impl Fn(Who) -> bool) -> bool {
+    /// Tells for whom a transaction waits.
+    fn blockers(&self) -> impl Fn(Who) -> Vec<Who> {
         let owned = self.waits.iter().flat_map(|w| w.is.iter().map(|owner| (*owner, w.who)));
         let owners: HashMap<Owner, Who> = owned.filter(|((_, owner), _)| *owner != 0).collect();
         let waits: HashMap<Who, &Waits> = self.waits.iter().map(|w| (w.who, w)).collect();
-        let (mut seen, mut todo) = (HashSet::new(), vec![start]);
-        while let Some(who) = todo.pop() {
+        move |who| {
             let here = waits.get(&who).into_iter().flat_map(|Waits { is, blocked_by, behind, .. }| {
                 let at_sites = self.blockers_at_sites(is, &owners);
                 let at_rows = blocked_by.iter().filter_map(|owner| owners.get(owner).copied());
                 at_rows.chain(at_sites).chain(behind.iter().map(|number| (who.0, *number)))
             });
-            for blocker in here.chain(self.blockers_between_nodes(who)) {
+            here.chain(self.blockers_between_nodes(who)).collect()
+        }
+    }
+
+    /// Whether a transaction waits for itself, over others of which this holds.
+    fn leads_back(&self, start: Who, through: impl Fn(Who) -> bool) -> bool {
+        let blockers = self.blockers();
+        let (mut seen, mut todo) = (HashSet::new(), vec![start]);
+        while let Some(who) = todo.pop() {
+            for blocker in blockers(who) {
                 if blocker == start {
                     return true;
                 }

@@ -24,7 +24,8 @@ use atoll_model::{
 };
 use atoll_ports::advisory::AdvisoryLock;
 use atoll_ports::cluster::{
-    Cluster, EndedTransaction, InDoubt, MoveInfo, MoveOrder, NodeInfo, RebalanceOrder, Transaction, TransactionInfo,
+    Cluster, EndedTransaction, InDoubt, MoveInfo, MoveOrder, NodeInfo, RebalanceOrder, Transaction, TransactionAt,
+    TransactionInfo,
 };
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{Branch, BranchOptions, FragmentStatistics, Lost, ParticipantId, Site, SiteTable};
@@ -333,6 +334,15 @@ impl Cluster for Node {
         let copy = table.fragments.iter().find(|f| f.id == fragment).and_then(|f| f.replicas.first());
         let site = copy.and_then(|site| self.sites.get(*site).ok());
         site.map(|open| open.site.statistics(fragment)).unwrap_or_default()
+    }
+
+    fn is_down(&self, site: SiteId) -> bool {
+        self.sites.get(site).is_ok_and(|open| open.site.is_down())
+    }
+
+    async fn waits(&self) -> Vec<(TransactionAt, TransactionAt)> {
+        let at = |(run, number): crate::deadlocks::Who| ((run != self.coordinator.me()).then_some(run.node), number);
+        self.all_waits().await.into_iter().map(|(waits, holds)| (at(waits), at(holds))).collect()
     }
 
     fn answers_queries(&self, site: SiteId) -> bool {

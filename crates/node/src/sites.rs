@@ -225,11 +225,6 @@ impl Sites {
         self.open_by(definition)
     }
 
-    /// Looks at the definition of a site that is not opened, as it has no tables.
-    pub(crate) fn examine(&self, definition: &Definition) -> Result<()> {
-        self.around.examine(definition)
-    }
-
     /// Opens a site that a command makes, unless there is nothing behind its definition.
     pub(crate) fn create(&self, definition: &Definition) -> Result<()> {
         if !self.open.read().contains_key(&definition.id) {

@@ -155,6 +155,17 @@ pub trait Cluster: Send + Sync {
     /// Transactions that are open now, or decided and not yet applied at every site, for `atoll.transactions`.
     async fn transactions(&self) -> Vec<TransactionInfo>;
 
+    /// Whether this node knows a site to be down.
+    fn is_down(&self, site: SiteId) -> bool {
+        let _ = site;
+        false
+    }
+
+    /// Which transactions wait for locks of which, for `atoll.waits`. Asks the other nodes, and databases.
+    async fn waits(&self) -> Vec<(TransactionAt, TransactionAt)> {
+        vec![]
+    }
+
     /// Branches that are prepared at the sites now, for `atoll.in_doubt`. Asks every site.
     async fn in_doubt(&self) -> Vec<InDoubt> {
         vec![]
@@ -289,6 +300,20 @@ pub struct TransactionInfo {
     pub isolation: Option<Isolation>,
     /// Whether it has written.
     pub has_writes: bool,
+}
+
+/// A transaction's node, unless that is this one, and its number there.
+pub type TransactionAt = (Option<NodeId>, u64);
+
+/// A copy that a statement has read or written.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Use {
+    /// Its fragment.
+    pub fragment: FragmentId,
+    /// Its site.
+    pub site: SiteId,
+    /// Whether it was written.
+    pub writes: bool,
 }
 
 /// How far a transaction is.
@@ -453,6 +478,11 @@ pub trait Transaction: Send + Sync {
 
     /// The site whose copy a scan of this fragment would read now (the choice is kept for the statement).
     fn site_for_read(&self, fragment: &FragmentRef) -> SiteId;
+
+    /// Takes the list of the copies that the statement has used, ascending.
+    fn take_uses(&self) -> Vec<Use> {
+        vec![]
+    }
 
     /// Has the fragments noted that the statement reads from now on.
     fn note_reads(&self) {}

@@ -44,6 +44,11 @@ pub trait Database: Send + Sync {
     fn objects(&self, _of: Objects<'_>) -> Result<Arc<dyn ObjectStore>> {
         Err(Error::unsupported("blobs are not supported"))
     }
+
+    /// An endpoint has answered a request, for `atoll.endpoints`.
+    fn answered(&self, endpoint: atoll_model::RelationId, took: std::time::Duration, failed: bool) {
+        let _ = (endpoint, took, failed);
+    }
 }
 
 /// Which objects are meant.

@@ -3,7 +3,7 @@
 //! Invariant: whatever an object's size, one part of it is held in memory. A large object comes in parts, of which nothing can be seen until the last one is confirmed; the store removes what was
 //! given up, or charges for it: `AbortIncompleteMultipartUpload` in the bucket's lifecycle takes what a crash leaves.
 
-use crate::tls;
+use crate::http::Origin;
 use async_trait::async_trait;
 use atoll_model::text::parse_in;
 use atoll_model::{Error, ErrorKind, Result, Site, SqlType, Value, Zone};
@@ -12,21 +12,12 @@ use bytes::{Bytes, BytesMut};
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use hyper::body::Incoming;
 use hyper::{Request, Response, StatusCode, header};
-use hyper_util::rt::TokioIo;
 use rusty_s3::actions::{CreateMultipartUpload, ListObjectsV2};
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 use std::fmt;
 use std::ops::Range;
-use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use url::Url;
 
 /// Bytes of a part: the least that stores take is 5 MiB, and none takes more than [`PARTS`].
@@ -53,9 +44,7 @@ pub struct S3 {
     credentials: Credentials,
     /// What stands before all names. Whatever else is in the bucket is not seen.
     prefix: String,
-    host: String,
-    port: u16,
-    tls: Option<TlsConnector>,
+    origin: Origin,
 }
 
 impl fmt::Debug for S3 {
@@ -76,24 +65,18 @@ impl S3 {
         };
         let option = |name: &str| site.options.get(name).map(String::as_str).unwrap_or_default();
         let mut url: Url = option("url").parse().map_err(|e| invalid(format!("{e}")))?;
-        let roots = url.query_pairs().find(|(name, _)| name == "sslrootcert").map(|(_, file)| file.into_owned());
+        let origin = Origin::of(&url).map_err(invalid)?;
         url.set_query(None);
         let path = url.path().trim_end_matches('/').to_owned();
         let Some((before, name)) = path.rsplit_once('/').filter(|(_, name)| !name.is_empty()) else {
             return Err(invalid("it names no bucket".to_owned()));
         };
         url.set_path(before);
-        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        let port = url.port_or_known_default().unwrap_or(443);
-        let tls = match url.scheme() {
-            "https" => Some(connector(roots.as_deref()).map_err(invalid)?),
-            _ => None,
-        };
         let region = site.options.get("region").map_or("us-east-1", String::as_str).to_owned();
         let bucket = Bucket::new(url, UrlStyle::Path, name.to_owned(), region).map_err(|e| invalid(format!("{e}")))?;
         let credentials = Credentials::new(option("access_key"), option("secret_key"));
         let prefix = format!("{}/", option("prefix"));
-        Ok(S3 { site: site.name.clone(), bucket, credentials, prefix, host, port, tls })
+        Ok(S3 { site: site.name.clone(), bucket, credentials, prefix, origin })
     }
 
     fn key(&self, name: &str) -> String {
@@ -133,34 +116,11 @@ impl S3 {
         body: Bytes,
         range: Option<&Range<u64>>,
     ) -> Result<Response<Incoming>> {
-        let stream = TcpStream::connect((self.host.as_str(), self.port)).await.map_err(|e| self.unavailable(&e))?;
-        let _ = stream.set_nodelay(true);
-        let Some(tls) = &self.tls else { return self.request(stream, method, url, body, range).await };
-        let name = ServerName::try_from(self.host.clone()).map_err(|e| self.unavailable(&e))?;
-        let stream = tls.connect(name, stream).await.map_err(|e| self.unavailable(&e))?;
-        self.request(stream, method, url, body, range).await
-    }
-
-    async fn request(
-        &self,
-        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-        method: &str,
-        url: &Url,
-        body: Bytes,
-        range: Option<&Range<u64>>,
-    ) -> Result<Response<Incoming>> {
-        let path = &url[url::Position::BeforePath..];
-        let host = &url[url::Position::BeforeHost..url::Position::AfterPort];
-        let mut request = Request::builder().method(method).uri(path).header(header::HOST, host);
+        let mut request = Request::builder().method(method);
         if let Some(Range { start, end }) = range {
             request = request.header(header::RANGE, format!("bytes={start}-{}", end - 1));
         }
-        let request = request.body(http_body_util::Full::new(body)).map_err(|e| Error::internal(e.to_string()))?;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| self.unavailable(&e))?;
-        // It ends with the answer's last byte, or when the answer is dropped.
-        tokio::spawn(connection);
-        sender.send_request(request).await.map_err(|e| self.unavailable(&e))
+        self.origin.send(request, url, body).await.map_err(|e| self.unavailable(&e))
     }
 
     /// An answer that is no refusal.
@@ -219,20 +179,6 @@ impl S3 {
             Ok(())
         }
     }
-}
-
-/// What verifies the server: an authority's file, or those that browsers know.
-fn connector(roots: Option<&str>) -> std::result::Result<TlsConnector, String> {
-    let authorities = match roots {
-        Some(file) => tls::roots(Path::new(file))?,
-        None => RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() },
-    };
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(|e| e.to_string())?
-        .with_root_certificates(authorities)
-        .with_no_client_auth();
-    Ok(TlsConnector::from(Arc::new(config)))
 }
 
 /// The next [`PART`] bytes, or what is left.
@@ -345,7 +291,7 @@ mod tests {
     #[test]
     fn a_bucket_is_the_last_part_of_its_url() -> Result<()> {
         let opened = S3::open(&site("http://127.0.0.1:9000/some/films/"))?;
-        assert_eq!((opened.bucket.name(), opened.port, opened.tls.is_some()), ("films", 9000, false));
+        assert_eq!((opened.bucket.name(), opened.origin.port, opened.origin.tls.is_some()), ("films", 9000, false));
         assert_eq!(opened.bucket.base_url().as_str(), "http://127.0.0.1:9000/some/films/");
         assert_eq!(S3::open(&site("https://example.com/films"))?.port, 443);
         for wrong in

@@ -157,6 +157,7 @@ async fn start(application: Application) -> Result<()> {
     for address in config.http_addr.all() {
         term::say(format_args!("  http://{address}"));
     }
+    term::say(format_args!("  http://{}/console", config.http_addr.first()));
     term::say(format_args!("  {}", folder::url(&config)));
     Ok(())
 }

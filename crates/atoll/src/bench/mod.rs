@@ -17,6 +17,7 @@ mod servers;
 mod sites;
 mod tpcb;
 mod tpch;
+mod watching;
 
 use std::io;
 use std::path::PathBuf;
@@ -71,6 +72,8 @@ enum What {
     Kafka,
     /// Endpoints, beside POST /query and a program in front of PostgreSQL
     Endpoints,
+    /// Point reads with statistics, metrics and the console, beside the same without
+    Watching,
     /// The 22 queries of TPC-H
     Tpch,
     /// Atoll over two PostgreSQL servers, beside one of them alone and beside postgres_fdw over both
@@ -154,6 +157,7 @@ async fn measure(args: &BenchArgs) -> Result<bool, BenchError> {
             What::Events => events::run(both, args.rounds).await.map(|table| vec![table]),
             What::Kafka => kafka::run(&pgbench).await.map(|table| vec![table]),
             What::Endpoints => endpoints::run(both, &pgbench).await.map(|table| vec![table]),
+            What::Watching => watching::run(&pgbench).await.map(|table| vec![table]),
             What::Sites => sites::run(&pgbench, args.copy_scale).await,
             What::Nodes => nodes::run(&atoll, &pgbench).await.map(Vec::from),
             _ => tpch::run(both, args.tpch_scale, args.rounds).await.map(|table| vec![table]),

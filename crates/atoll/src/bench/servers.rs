@@ -68,6 +68,11 @@ pub enum ServerError {
 impl Server {
     /// Starts this very program as a server with default settings.
     pub async fn atoll() -> Result<Self, ServerError> {
+        Self::atoll_with(&[]).await
+    }
+
+    /// The same, but for these flags.
+    pub async fn atoll_with(flags: &[&str]) -> Result<Self, ServerError> {
         let data = tempfile::Builder::new().prefix("atoll-bench-").tempdir()?;
         let (port, http_port) = (free_port()?, free_port()?);
         let child = Command::new(std::env::current_exe()?)
@@ -75,6 +80,7 @@ impl Server {
             .args(["--data".as_ref(), data.path().join("data").as_os_str()])
             .args(["--sql-addr", &format!("127.0.0.1:{port}"), "--http-addr", &format!("127.0.0.1:{http_port}")])
             .args(["--log-level", "warn"])
+            .args(flags)
             .stdin(Stdio::null())
             .spawn()?;
         let mut server = Self::ready("Atoll", port, child, data, "atoll").await?;

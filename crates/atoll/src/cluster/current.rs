@@ -10,7 +10,8 @@ use atoll_model::{Catalog, FragmentId, RelationId, Result, SiteId, Table};
 use atoll_node::Node;
 use atoll_ports::advisory::AdvisoryLock;
 use atoll_ports::cluster::{
-    Cluster, EndedTransaction, InDoubt, MoveInfo, MoveOrder, NodeInfo, RebalanceOrder, Transaction, TransactionInfo,
+    Cluster, EndedTransaction, InDoubt, MoveInfo, MoveOrder, NodeInfo, RebalanceOrder, Transaction, TransactionAt,
+    TransactionInfo,
 };
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{BranchOptions, FragmentStatistics, SiteTable};
@@ -66,6 +67,14 @@ impl Cluster for Current {
 
     fn statistics(&self, table: &Table, fragment: FragmentId) -> FragmentStatistics {
         self.0.load().statistics(table, fragment)
+    }
+
+    fn is_down(&self, site: SiteId) -> bool {
+        self.0.load().is_down(site)
+    }
+
+    async fn waits(&self) -> Vec<(TransactionAt, TransactionAt)> {
+        self.node().waits().await
     }
 
     fn answers_queries(&self, site: SiteId) -> bool {

@@ -140,7 +140,7 @@ async fn demo(args: DemoArgs) -> Result<(), DemoError> {
         ..defaults
     };
     config.validate()?;
-    logging::init(&config.log)?;
+    logging::init(&config)?;
     let server = tokio::select! {
         // A Ctrl-C in a shell ends the nodes as well, which is no trouble then.
         biased;
@@ -410,6 +410,7 @@ fn tell_how_to_connect(
         out,
         "  curl -s http://{http}/query -H 'content-type: application/json' -d '{{\"query\": \"SELECT count(*) FROM users\"}}'"
     )?;
+    writeln!(out, "Or look at it in a browser:\n  http://{http}/console")?;
     if let Served::Nodes(nodes) = server {
         let also = if outlasts_a_node { ", also after one of them has died" } else { "" };
         writeln!(out, "Any node will do{also}:")?;

@@ -1,5 +1,6 @@
 //! What one connection sees of another one, and ends.
 
+use atoll_e2e::asking::{connect, rows, run};
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
 use std::time::{Duration, Instant};
 
@@ -44,4 +45,32 @@ fn atoll() {
     let others =
         "SELECT count(*) FROM atoll.statements WHERE user_name = 'atoll' AND query <> '<insufficient privilege>'";
     assert_eq!(client.query(others).expect("it answers").scalar(), Some("0"));
+}
+
+#[test]
+fn statements_are_counted_with_the_copies_that_they_use() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "CREATE SITE other");
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, n int) WITH (fragments = 4, sites = 'main, other')");
+    run(&mut client, "INSERT INTO t SELECT i, i FROM generate_series(1, 5000) g(i)");
+    // A statement that is bound already is counted again after a reset.
+    for _ in 0..2 {
+        run(&mut client, "SELECT pg_stat_statements_reset()");
+        run(&mut client, "SELECT n FROM t WHERE id = 1; SELECT n FROM t WHERE id = 2; SELECT id FROM t WHERE n = 3");
+        let counted =
+            "SELECT query, calls, fragments, sites, advice FROM atoll.statements WHERE fragments > 0 ORDER BY 1";
+        let expected =
+            ["SELECT id FROM t WHERE n = $1,1,4,2,CREATE INDEX ON t (n)", "SELECT n FROM t WHERE id = $1,2,2,2,-"];
+        assert_eq!(rows(&mut client, counted), expected);
+        assert_eq!(rows(&mut client, "SELECT sum(reads), sum(writes) FROM atoll.replica_uses"), ["6,0"]);
+    }
+    run(&mut client, "DELETE FROM t WHERE id = 9");
+    let written = "SELECT name FROM atoll.fragments JOIN atoll.replica_uses USING (fragment_id) WHERE writes > 0";
+    assert_eq!(rows(&mut client, written), rows(&mut client, "SELECT atoll.locate('t', 9)"));
+    assert!(client.query("SELECT nobody FROM t").is_err());
+    assert_eq!(rows(&mut client, "SELECT sum(statements), sum(failed) FROM atoll.history"), ["9,1"]);
+    let listed = "SELECT column_name FROM information_schema.tables NATURAL JOIN information_schema.columns \
+                  WHERE table_schema = 'atoll' AND table_name = 'site_states' ORDER BY ordinal_position";
+    assert_eq!(rows(&mut client, listed), ["site", "state"]);
 }

@@ -238,3 +238,31 @@ macro_rules! on_both {
 }
 
 on_both!(psql, pgbench, psycopg, sqlalchemy, asyncpg, node_postgres, pgjdbc, tokio_postgres);
+
+#[test]
+fn the_console_at_three_nodes_of_which_one_dies() {
+    let cluster = atoll_e2e::cluster::Cluster::start(3);
+    let has_sites = "SELECT count(DISTINCT node) FROM atoll.sites";
+    cluster
+        .eventually("each node has a site", |client| Ok(client.query(has_sites)?.scalar() == Some("3")))
+        .expect("they come");
+    let (used, victim) = (cluster.node(1), cluster.node(3).process_id().expect("it runs"));
+    let mut command = Command::new("node");
+    command
+        .env("NODE_PATH", environment().join("node/node_modules"))
+        .arg(repository().join("tests/clients/console_test.js"));
+    command.args([
+        used.http_address().to_string(),
+        used.address().port().to_string(),
+        "3".to_owned(),
+        victim.to_string(),
+    ]);
+    print!("{}", run(&mut command, ""));
+}
+
+#[test]
+fn collectors_get_the_log() {
+    let atoll = atoll_e2e::server::atoll_command().expect("it is built");
+    let mut command = Command::new(environment().join("venv/bin/python"));
+    run(command.arg(repository().join("tests/clients/logs_test.py")).arg(atoll.get_program()), "");
+}

@@ -6,7 +6,6 @@ use atoll_e2e::asking::{becomes, connect, refused, rows, run};
 use atoll_e2e::budget;
 use atoll_e2e::mariadb::MariaDb;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
-use atoll_e2e::wire::Client;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

@@ -20,6 +20,7 @@ mod flights;
 mod hostile;
 mod isolation;
 mod kafka;
+mod layering;
 mod load;
 mod monitoring;
 mod privileges;

@@ -186,3 +186,9 @@ fn an_engine_of_each_kind() {
     let (mut postgres, mut mariadb) = (PostgreSql::start(), mariadb());
     on_sites(Layout::Engines, Protocol::Simple, || vec![database(&mut postgres), mariadb_database(&mut mariadb)]);
 }
+
+/// The scripts' tables are small, so on embedded sites the planner would see few of their queries.
+#[test]
+fn without_small_plans() {
+    on_fresh(Layout::Hash, Protocol::Simple, || Atoll::start().with_setting("SET atoll.small_plans = off"), Vec::new);
+}

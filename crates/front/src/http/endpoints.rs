@@ -25,6 +25,7 @@ use serde_json::json;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// What the handlers of endpoints share.
 pub(super) struct Endpoints {
@@ -55,7 +56,9 @@ pub(super) async fn call(
         return Ok(not_allowed(method, &uri, &found));
     };
     let route = Route(endpoint.definition.path.clone());
+    let began = Instant::now();
     let answer = answer(&endpoints, &*database, (&catalog, endpoint), client, &path, request).await;
+    database.answered(endpoint.id, began.elapsed(), answer.is_err());
     let mut response = answer.into_response();
     response.extensions_mut().insert(route);
     Ok(response)

@@ -1,12 +1,13 @@
 //! HTTP: queries, status, metrics and their description, on one port.
 //!
-//! Invariant: every answer but `/metrics` is JSON; a request is bounded in the size of its head and body, in its time, and in
+//! Invariant: every answer but `/metrics`, blobs and the console is JSON; a request is bounded in the size of its head and body, in its time, and in
 //! the size of its answer; connections are bounded in number.
 
 mod auth;
 mod blobs;
 mod body;
 mod cluster;
+mod console;
 mod endpoints;
 mod entry;
 mod json;
@@ -53,6 +54,9 @@ use tokio_util::task::TaskTracker;
 use tower::Service;
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
 use utoipa::{Modify, OpenApi, ToSchema};
+
+/// Requests are numbered from here on and connections below, so that each can be seen and cancelled.
+pub(crate) const FIRST_PROCESS_ID: i32 = 1 << 30;
 
 /// Time for a TLS handshake, or for the head of a request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -258,6 +262,10 @@ fn router(
         .route("/blobs/{id}", get(blobs::get).with_state(queries).route_layer(with_database.clone()))
         .route("/elect-leader", post(cluster::elect).with_state(elections).route_layer(with_database.clone()))
         .route("/tokens", tokens.route_layer(with_database))
+        .route("/", any(endpoints::call).with_state(endpoints.clone()).layer(from_fn(console::lead_browsers)))
+        .route("/console", get(console::file))
+        .route("/console/", get(console::file))
+        .route("/console/{*file}", get(console::file))
         .route("/health", get(health))
         .route("/ready", readiness)
         .route("/openapi.json", get(endpoints::describe).with_state(endpoints.clone()))

@@ -3,6 +3,7 @@
 //! Invariant: a request is one implicit transaction: it has committed when `success` is true. A request whose client goes away
 //! or whose time is up is cancelled, and its session is dropped only when the engine has let go of it.
 
+use super::FIRST_PROCESS_ID;
 use super::auth::Guard;
 use super::json::{self, Given};
 use super::once::Once;
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::{Duration, Instant};
 use utoipa::ToSchema;
 
@@ -172,12 +174,13 @@ pub(super) struct Step {
 impl Queries {
     /// Who opens a session, and with whose privileges.
     pub(super) fn startup(&self, user: String, role: Option<String>) -> Startup {
+        static REQUESTS: AtomicI32 = AtomicI32::new(0);
         Startup {
             user,
             role,
             database: self.database_name.clone(),
             settings: vec![("application_name".to_string(), "http".to_string())],
-            process_id: 0,
+            process_id: FIRST_PROCESS_ID + REQUESTS.fetch_add(1, Ordering::Relaxed).rem_euclid(FIRST_PROCESS_ID),
         }
     }
 

@@ -90,7 +90,7 @@ impl Server {
     /// A number for a session that no other open one has.
     pub(super) fn next_process_id(&self) -> i32 {
         loop {
-            let id = self.process_ids.fetch_add(1, Ordering::Relaxed) & i32::MAX;
+            let id = self.process_ids.fetch_add(1, Ordering::Relaxed) & (crate::http::FIRST_PROCESS_ID - 1);
             if id != 0 && !self.cancellers.lock().contains_key(&id) {
                 return id;
             }

@@ -20,8 +20,19 @@ const MAX_PATH: usize = 1024;
 const MAX_BODY: usize = 1 << 20;
 
 /// First parts of paths at which Atoll itself answers.
-pub const OWN_PATHS: [&str; 10] =
-    ["query", "blobs", "tokens", "status", "health", "ready", "metrics", "elect-leader", "timestamp", "openapi.json"];
+pub const OWN_PATHS: [&str; 11] = [
+    "console",
+    "query",
+    "blobs",
+    "tokens",
+    "status",
+    "health",
+    "ready",
+    "metrics",
+    "elect-leader",
+    "timestamp",
+    "openapi.json",
+];
 
 /// What a request wants to do, in HTTP's words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -33,7 +33,7 @@ use atoll_model::{
     Catalog, CatalogCommand, CatalogVersion, Error, ErrorKind, FragmentId, IndexId, Result, Row, SiteId, Table,
     Timestamp, Value,
 };
-use atoll_ports::cluster::{FragmentRef, TableLock, Transaction, TransactionInfo, TransactionState, Version};
+use atoll_ports::cluster::{FragmentRef, TableLock, Transaction, TransactionInfo, TransactionState, Use, Version};
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
@@ -76,6 +76,8 @@ pub(crate) struct Txn {
     reads_once: AtomicBool,
     /// It has brought events that consumers wait for.
     has_events: AtomicBool,
+    /// The copies that the running statement has used, ascending.
+    uses: Mutex<Vec<Use>>,
     /// What it reads is noted.
     notes: AtomicBool,
     /// Fragments at databases that it has changed, and of which that is not over.
@@ -140,6 +142,7 @@ impl Txn {
             admitted: tokio::sync::Mutex::default(),
             reads_once: AtomicBool::new(false),
             has_events: AtomicBool::new(false),
+            uses: Mutex::default(),
             notes: AtomicBool::new(false),
             changing: Mutex::default(),
         })
@@ -234,6 +237,7 @@ impl Transaction for Txn {
         // The catalog first: it must not be newer than the snapshot.
         let newest = self.node.definitions.load_full();
         self.notes.store(false, Ordering::Relaxed);
+        self.uses.lock().clear();
         let mut state = self.state.lock();
         state.since = self.node.changes.now();
         state.choices.clear();
@@ -301,6 +305,10 @@ impl Transaction for Txn {
         let site = self.choose(&fragment.table, fragment.at).unwrap_or(SiteId(0));
         self.announce(site);
         site
+    }
+
+    fn take_uses(&self) -> Vec<Use> {
+        std::mem::take(&mut self.uses.lock())
     }
 
     fn note_reads(&self) {

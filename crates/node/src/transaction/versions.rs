@@ -1,8 +1,8 @@
-//! What a statement has read, and in which states: by that, answers are kept.
+//! What a statement has read, and in which states: by that, answers are kept and uses are counted.
 
 use super::Txn;
-use atoll_model::{Fragment, Outcome, Result, SiteEngine, SiteId};
-use atoll_ports::cluster::{FragmentRef, Version};
+use atoll_model::{Fragment, FragmentId, Outcome, Result, SiteEngine, SiteId};
+use atoll_ports::cluster::{FragmentRef, Use, Version};
 use futures::future::try_join_all;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +13,17 @@ impl Txn {
         self.notes.store(true, Ordering::Relaxed);
     }
 
+    fn uses(&self, fragment: FragmentId, site: SiteId, writes: bool) {
+        let (new, mut uses) = (Use { fragment, site, writes }, self.uses.lock());
+        if let Err(at) = uses.binary_search(&new) {
+            uses.insert(at, new);
+        }
+    }
+
     pub(super) fn note(&self, fragment: &FragmentRef) {
+        if let Some(site) = self.choose(&fragment.table, fragment.at) {
+            self.uses(fragment.table.fragments[fragment.at].id, site, false);
+        }
         if self.notes.load(Ordering::Relaxed) {
             let is_same = |noted: &FragmentRef| Arc::ptr_eq(&noted.table, &fragment.table) && noted.at == fragment.at;
             let noted = &mut self.state.lock().noted;
@@ -58,6 +68,7 @@ impl Txn {
 
     /// The transaction is about to change a fragment. Of those at databases that is counted here.
     pub(super) fn changes(&self, fragment: &Fragment) {
+        fragment.replicas.iter().chain(fragment.joining.keys()).for_each(|site| self.uses(fragment.id, *site, true));
         if self.node.coordinator.is_alone() || self.node.term.is_some() {
             return;
         }

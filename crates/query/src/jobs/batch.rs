@@ -98,8 +98,9 @@ impl Batch<'_> {
 
     /// Sets the metrics: so many events wait, the oldest since then.
     pub(super) fn show_backlog(&self, waiting: u64, since: Option<i64>) {
-        let name = &self.consumer.definition.name;
-        gauge!("atoll_consumer_lag_seconds", "consumer" => name.clone()).set(since.map_or(0.0, clock::seconds_since));
+        let (name, lag) = (&self.consumer.definition.name, since.map_or(0.0, clock::seconds_since));
+        self.engine.tallies.history.lags(lag);
+        gauge!("atoll_consumer_lag_seconds", "consumer" => name.clone()).set(lag);
         gauge!("atoll_consumer_waiting_events", "consumer" => name.clone()).set(waiting as f64);
     }
 

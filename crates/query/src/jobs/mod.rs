@@ -87,11 +87,15 @@ pub(crate) async fn run(engine: Weak<Shared>) {
     describe_counter!("atoll_consumer_events_total", "Events that a consumer has worked on, or set aside");
     describe_counter!("atoll_refresh_fragments_total", "Fragments that a refresh has read, or whose part was kept");
     let working: Arc<Mutex<BTreeSet<RelationId>>> = Arc::default();
-    let (mut cleaned, mut swept) = (Instant::now(), None::<Instant>);
+    let (mut cleaned, mut swept, mut known) = (Instant::now(), None::<Instant>, None);
     loop {
         {
             let Some(engine) = engine.upgrade() else { return };
             let catalog = engine.cluster.catalog();
+            engine.tallies.history.tick(crate::clock::now());
+            if known.replace(catalog.version) != Some(catalog.version) {
+                engine.tallies.retain(&catalog);
+            }
             if let Ok(services) = engine.outside.services() {
                 services.retain(&catalog.services.values().map(|site| &**site).collect::<Vec<_>>());
             }

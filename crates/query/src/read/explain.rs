@@ -98,6 +98,8 @@ impl ExplainOptions {
 /// What is read at one site.
 #[derive(Default)]
 struct AtSite {
+    /// The statements that it is sent.
+    statements: Vec<String>,
     fragments: Vec<String>,
     rows: usize,
     bytes: usize,
@@ -272,7 +274,7 @@ impl Report<'_> {
             .sites()
             .into_iter()
             .map(|(id, at)| {
-                let mut site = serde_json::json!({ "Site": self.site(id), "Fragments": at.fragments });
+                let mut site = serde_json::json!({ "Site": self.site(id), "Fragments": at.fragments, "Statements": at.statements });
                 if self.options.analyze {
                     site["Shipped Rows"] = at.rows.into();
                     site["Shipped Bytes"] = at.bytes.into();
@@ -339,6 +341,7 @@ fn collect(plan: &Arc<dyn ExecutionPlan>, sites: &mut BTreeMap<SiteId, AtSite>) 
     if let Some(query) = plan.downcast_ref::<SiteQueryExec>() {
         let at = sites.entry(query.site()).or_default();
         at.fragments.extend(query.fragments());
+        at.statements.push(query.statement().to_owned());
         let (rows, bytes) = query.shipped();
         at.rows += rows;
         at.bytes += bytes;

@@ -7,6 +7,7 @@
 //! Invariant: an optimized plan knows neither transaction nor fragment, so it may be reused as long as its catalog is current.
 
 mod access;
+mod advice;
 mod apply;
 mod asked_below;
 mod by_fragment;
@@ -45,6 +46,7 @@ mod testing;
 mod tests;
 mod workspace;
 
+pub(crate) use advice::Search;
 pub(crate) use apply::{ARRAY as ARRAY_FUNCTION, NAME as APPLY_FUNCTION};
 pub(crate) use by_fragment::ByFragment;
 pub(crate) use catalog::{PUBLIC, with_rows};

@@ -202,7 +202,7 @@ fn simple(table: &Table, expr: &Expr) -> Option<(ColumnId, Domain)> {
 }
 
 /// Position of the column that an expression is; casts to a wider integer keep its order and its values.
-fn column_of(table: &Table, expr: &Expr) -> Option<usize> {
+pub(super) fn column_of(table: &Table, expr: &Expr) -> Option<usize> {
     match expr {
         Expr::Column(c) => table.position_of(&c.name),
         Expr::Alias(a) => column_of(table, &a.expr),

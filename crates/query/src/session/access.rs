@@ -5,11 +5,13 @@ use super::advisory::Advisory;
 use super::context::SequenceValues;
 use super::engine::Shared;
 use super::listed::{self, Statements};
+use super::locate::locate;
 use super::settings::{self, Settings};
 use super::tallies::Tallies;
+use super::{StatementTotals, Totals};
 use crate::pg::{AdvisoryCall, SessionAccess};
 use crate::privileges::{self, Footing, Identity};
-use atoll_model::{Error, ErrorKind, FragmentId, Privileges, RelationId, Result, Row, Sequence, Table};
+use atoll_model::{Error, ErrorKind, FragmentId, Privileges, RelationId, Result, Row, Sequence, SiteId, Table};
 use atoll_ports::cluster::{Cluster, Transaction};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -41,7 +43,7 @@ pub(crate) struct Access {
     /// Rows of `pg_cursors`.
     pub(super) cursors: Vec<Row>,
     pub(super) sessions: Sessions,
-    pub(super) tallies: Tallies,
+    pub(super) tallies: Arc<Tallies>,
     pub(super) engine: Arc<Shared>,
 }
 
@@ -139,8 +141,38 @@ impl SessionAccess for Access {
         }
     }
 
-    fn statements(&self) -> Vec<Row> {
-        self.tallies.rows(|user| self.oversees(user))
+    fn statements(&self) -> Vec<StatementTotals> {
+        self.tallies.statements(|user| self.oversees(user))
+    }
+
+    fn history(&self) -> Vec<Row> {
+        self.tallies.history.rows()
+    }
+
+    fn requests_to(&self, endpoint: RelationId) -> Totals {
+        self.tallies.of_endpoint(endpoint)
+    }
+
+    fn uses_of(&self, fragment: FragmentId, site: SiteId) -> [u64; 2] {
+        self.tallies.of_copy(fragment, site)
+    }
+
+    fn cached_answers(&self) -> Vec<Row> {
+        self.engine.cache.answers(|user| self.oversees(user))
+    }
+
+    fn locate(&self, name: &str, key: &[&str]) -> Result<Option<String>> {
+        let catalog = self.txn.catalog();
+        let table = catalog
+            .table(name)
+            .ok_or_else(|| Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist")))?;
+        // It tells whether there is such a row.
+        privileges::may_read(
+            &format!("SELECT 1 FROM {}", crate::ddl::quoted(name)),
+            &self.footing(),
+            &self.who.current_user,
+        )?;
+        Ok(wait(locate(&*self.txn, table, key, &self.who.zone))?.map(|at| table.fragments[at].name.clone()))
     }
 
     fn forget_statements(&self) -> Result<()> {

@@ -9,6 +9,7 @@ use atoll_ports::session::{Canceller, TransactionStatus};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The sessions, by number of process.
 #[derive(Clone, Default)]
@@ -21,6 +22,8 @@ struct Known {
     began: i64,
     canceller: Arc<Canceller>,
     doing: Mutex<Doing>,
+    /// The number of its transaction, or of its last one.
+    transaction: AtomicU64,
 }
 
 struct Doing {
@@ -59,7 +62,7 @@ impl Sessions {
             transaction_began: None,
         };
         let (user, canceller, doing) = (user.into(), canceller.clone(), Mutex::new(doing));
-        let known = Arc::new(Known { process_id, user, began: now, canceller, doing });
+        let known = Arc::new(Known { process_id, user, began: now, canceller, doing, transaction: AtomicU64::new(0) });
         self.0.lock().insert(process_id, known.clone());
         Listed { sessions: self.clone(), known }
     }
@@ -74,7 +77,7 @@ impl Sessions {
         Some(allowed)
     }
 
-    /// A row for each: number, user, application, times, state, and the statement, which only those see who `may`.
+    /// A row for each: number, user, application, times, state, transaction, and the statement, which only those see who `may`.
     pub(super) fn rows(&self, may: impl Fn(&str) -> bool) -> Vec<Row> {
         let mut all: Vec<Arc<Known>> = self.0.lock().values().cloned().collect();
         all.sort_by_key(|known| known.process_id);
@@ -95,6 +98,9 @@ impl Sessions {
                 time(doing.query_began),
                 Value::TimestampTz(doing.changed),
                 state,
+                doing
+                    .transaction_began
+                    .map_or(Value::Null, |_| crate::rows::number(known.transaction.load(Ordering::Relaxed))),
                 Value::Text(query),
             ]
         };
@@ -103,6 +109,11 @@ impl Sessions {
 }
 
 impl Listed {
+    /// Its statements run in this transaction.
+    pub(super) fn is_in(&self, transaction: u64) {
+        self.known.transaction.store(transaction, Ordering::Relaxed);
+    }
+
     /// A statement begins.
     pub(super) fn runs(&self, query: &Arc<str>, settings: &Arc<Settings>, transaction_began: i64) {
         let now = clock::now();

@@ -6,7 +6,7 @@ use super::describe;
 use super::locking;
 use super::optimized::Optimized;
 use super::shared;
-use super::tallies::Tally;
+use super::tallies::Known;
 use crate::dml::{self, params};
 use crate::keyed;
 use crate::pg::OID;
@@ -27,7 +27,7 @@ use datafusion::sql::sqlparser::ast::{
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Weak};
 
 /// More parameters than the protocol can carry.
 const MAX_PARAMETERS: usize = 65_535;
@@ -50,7 +50,7 @@ pub(crate) struct Bound {
     /// Its parameters are cast to their types for planning, which could not tell them.
     typed: bool,
     /// Where its runs are counted.
-    pub(crate) tally: OnceLock<Arc<Tally>>,
+    pub(crate) tally: Mutex<Weak<Known>>,
     /// What is kept of a query.
     cached: Mutex<Option<Arc<Optimized>>>,
     /// For how long its answers are good for others.
@@ -114,6 +114,11 @@ impl Bound {
         };
         optimized.compile(&cx.state, &*cx.cluster);
         Ok(optimized)
+    }
+
+    /// By which columns the query picks rows.
+    pub(super) fn searches(&self) -> Vec<read::Search> {
+        self.cached.lock().as_ref().map(|optimized| read::Search::all(&optimized.plan)).unwrap_or_default()
     }
 
     /// The plan for these parameters alone.
@@ -277,7 +282,7 @@ impl Binder<'_> {
                 shares,
                 who: self.who.clone(),
                 checked: Checked::default(),
-                tally: OnceLock::new(),
+                tally: Mutex::default(),
                 typed,
                 cached: Mutex::new(cached),
                 lifetimes: Lifetimes::default(),

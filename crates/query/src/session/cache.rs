@@ -125,6 +125,15 @@ impl Cache {
         numbers.map(crate::rows::number).into()
     }
 
+    /// The answers in this process of the users whom one `may` see: user, query, bytes, when it was made.
+    pub(super) fn answers(&self, may: impl Fn(&str) -> bool) -> Vec<Row> {
+        let row = |(key, answer): (Arc<Key>, Arc<Answer>)| {
+            let [user, sql] = [&key.who.current_user, &key.sql].map(|text| Value::Text(text.to_string()));
+            vec![user, sql, crate::rows::number(answer.bytes), Value::TimestampTz(answer.made)]
+        };
+        self.answers.iter().filter(|(key, _)| may(&key.who.current_user)).map(row).collect()
+    }
+
     /// The answer to a question, if it is what this statement would find.
     pub(super) async fn find(
         &self,

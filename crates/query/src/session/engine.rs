@@ -40,6 +40,8 @@ pub struct EngineOptions {
     pub plans: usize,
     /// Answers that are kept, in bytes, at most.
     pub answers: u64,
+    /// Whether statements are counted.
+    pub statistics: bool,
 }
 
 /// Catalog's address, visibility of hidden columns, who looks.
@@ -57,7 +59,7 @@ pub(crate) struct Shared {
     pub(super) plans: Plans,
     pub(super) cache: Cache,
     pub(super) sessions: Sessions,
-    pub(super) tallies: Tallies,
+    pub(crate) tallies: Arc<Tallies>,
     options: EngineOptions,
     /// Planner states by catalog (its address, kept alive in the value), visibility of hidden columns, and who looks.
     states: moka::sync::Cache<StateKey, (Arc<Catalog>, Arc<SessionState>)>,
@@ -175,7 +177,7 @@ impl SqlEngine {
     ) -> Self {
         let read = Arc::new(Engine::new(cluster.clone(), workspace));
         let states = moka::sync::Cache::new(MAX_STATES);
-        let (sessions, tallies) = (Sessions::default(), Tallies::default());
+        let (sessions, tallies) = (Sessions::default(), Tallies::new(options.statistics));
         let (plans, cache) = (Plans::new(options.plans), Cache::new(options.answers));
         let jobs = Jobs::default();
         SqlEngine(Arc::new(Shared {
@@ -249,6 +251,10 @@ impl Database for SqlEngine {
             return None;
         }
         Some(role.password.clone().map_or(Credentials::NoPassword, Credentials::Scram))
+    }
+
+    fn answered(&self, endpoint: RelationId, took: Duration, failed: bool) {
+        self.0.tallies.count_request(endpoint, took, failed);
     }
 
     fn has_password(&self) -> bool {

@@ -22,7 +22,9 @@ mod describe;
 mod endpoints;
 mod engine;
 mod events;
+mod history;
 mod listed;
+mod locate;
 pub(crate) mod locking;
 mod materialized;
 mod moves;
@@ -37,6 +39,7 @@ pub(crate) mod settings;
 mod shared;
 pub(crate) mod sql;
 mod tallies;
+mod tally;
 mod transaction;
 mod utility;
 mod verify;
@@ -44,6 +47,8 @@ mod verify;
 pub(crate) use engine::Shared;
 pub use engine::{EngineOptions, SqlEngine};
 pub(crate) use events::{Event, events_table, relation_of, scan_rows};
+pub(crate) use tallies::StatementTotals;
+pub(crate) use tally::Totals;
 
 use crate::dml;
 use crate::keyed;
@@ -112,7 +117,7 @@ impl SqlSession {
     fn transaction(&mut self) -> Result<Arc<dyn Transaction>> {
         let options = self.block_options.unwrap_or_else(|| self.options());
         let cluster = self.engine.cluster.clone();
-        self.current.get_or_begin(|| cluster.begin(options)).cloned()
+        self.current.get_or_begin(|| cluster.begin(options)).cloned().inspect(|txn| self.listed.is_in(txn.id()))
     }
 
     /// The same, for a statement; `reads_once`: it is the only one in it, and reads.
@@ -425,6 +430,7 @@ impl Session for SqlSession {
     fn parse(&mut self, sql: &str) -> Result<Vec<Parsed>> {
         let parsed = parse::parse(sql);
         if parsed.is_err() {
+            self.engine.tallies.count_refusal();
             self.current.fail();
         }
         let parsed = parsed?;
@@ -494,6 +500,7 @@ impl Session for SqlSession {
             }
         };
         if result.is_err() {
+            self.engine.tallies.count_refusal();
             self.current.fail();
         }
         result
@@ -510,7 +517,7 @@ impl Session for SqlSession {
             () = deadline(timeout), if !timeout.is_zero() => Err(timed_out()),
             result = self.run(prepared, params) => result,
         };
-        let result = self.engine.tallies.count(prepared, began, result);
+        let result = self.engine.tallies.count(prepared, self.current.txn(), began, result);
         if let Err(error) = &result {
             tracing::debug!(sqlstate = error.kind().sqlstate(), error = %error, "statement failed");
             self.current.fail();

@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 /// A query, optimized.
 pub(super) struct Optimized {
     pub(super) catalog: Arc<Catalog>,
-    plan: LogicalPlan,
+    pub(super) plan: LogicalPlan,
     /// As what the plan takes its parameters, by position.
     parameters: Vec<Option<FieldRef>>,
     small: OnceLock<Option<SmallPlan>>,

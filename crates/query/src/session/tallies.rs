@@ -1,141 +1,194 @@
-//! How often statements have run on this node, and what that took: `atoll.statements`, `pg_stat_statements`.
+//! How often statements and endpoints have run on this node, what that took, and which copies they have used.
 //!
 //! Invariant: a statement's constants are not kept; statements that differ in nothing else are one. At most [`MAX_STATEMENTS`] are kept, those that ran last.
 
 use super::bound::{self, Bound, Kind};
 use super::constants::Instance;
+use super::history::History;
+use super::tally::{Call, Tally, Totals};
 use crate::clock;
 use crate::pg::parse::Statement;
+use crate::read::Search;
 use crate::syntax;
-use atoll_model::{Result, Row, Value};
+use atoll_model::{Catalog, FragmentId, RelationId, Result, SiteId};
+use atoll_ports::cluster::{Transaction, Use};
 use atoll_ports::session::{BatchStream, Execution, Prepared};
 use datafusion::arrow::array::RecordBatch;
 use datafusion::sql::sqlparser::ast::{Expr, Value as Literal};
 use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Statements of which something is known.
 const MAX_STATEMENTS: usize = 5000;
 /// Longest text that is looked through for constants, in bytes, and the most that is kept of any.
 const MAX_TEXT: usize = 16 << 10;
 
-/// By user and text.
-type All = HashMap<(Arc<str>, Arc<str>), Arc<Tally>>;
-
-/// What is known of all statements.
-#[derive(Clone, Default)]
-pub(crate) struct Tallies(Arc<Mutex<All>>);
-
-/// What is known of one.
+/// All that is counted.
 #[derive(Default)]
-pub(crate) struct Tally {
-    calls: AtomicU64,
-    failed: AtomicU64,
-    rows: AtomicU64,
-    /// Microseconds of all calls, and of the longest.
-    total: AtomicU64,
-    longest: AtomicU64,
-    /// When the last one ended, in microseconds since 1970.
-    last: AtomicI64,
+pub(crate) struct Tallies {
+    is_off: bool,
+    /// By user and text.
+    statements: Mutex<HashMap<(String, String), Arc<Known>>>,
+    endpoints: Mutex<BTreeMap<RelationId, Tally>>,
+    /// How many statements have read, and written, each copy.
+    copies: Mutex<BTreeMap<(FragmentId, SiteId), [u64; 2]>>,
+    pub(crate) history: History,
 }
 
-impl Tally {
-    fn add(&self, began: Instant, rows: u64, failed: bool) {
-        let took = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
-        self.calls.fetch_add(1, Ordering::Relaxed);
-        self.failed.fetch_add(u64::from(failed), Ordering::Relaxed);
-        self.rows.fetch_add(rows, Ordering::Relaxed);
-        self.total.fetch_add(took, Ordering::Relaxed);
-        self.longest.fetch_max(took, Ordering::Relaxed);
-        self.last.store(clock::now(), Ordering::Relaxed);
-    }
+/// What is known of a statement.
+pub(crate) struct Known {
+    tally: Tally,
+    searches: Vec<Search>,
+}
+
+/// The same at a moment.
+pub struct StatementTotals {
+    pub user: String,
+    pub text: String,
+    pub totals: Totals,
+    pub searches: Vec<Search>,
 }
 
 impl Tallies {
-    fn of(&self, user: &str, text: String) -> Arc<Tally> {
-        let key = (user.into(), text.into());
-        let mut all = self.0.lock();
+    /// Which count, or stay empty.
+    pub(super) fn new(counts: bool) -> Arc<Tallies> {
+        Arc::new(Tallies { is_off: !counts, ..Tallies::default() })
+    }
+
+    fn of(&self, user: &str, text: String, searches: impl FnOnce() -> Vec<Search>) -> Arc<Known> {
+        let key = (user.into(), text);
+        let mut all = self.statements.lock();
         if all.len() >= MAX_STATEMENTS && !all.contains_key(&key) {
             // A tenth goes at a time.
-            let mut last: Vec<i64> = all.values().map(|tally| tally.last.load(Ordering::Relaxed)).collect();
+            let mut last: Vec<i64> = all.values().map(|known| known.tally.last()).collect();
             last.sort_unstable();
             let oldest = last[last.len() / 10];
-            all.retain(|_, tally| tally.last.load(Ordering::Relaxed) > oldest);
+            all.retain(|_, known| known.tally.last() > oldest);
         }
-        all.entry(key).or_default().clone()
+        all.entry(key).or_insert_with(|| Arc::new(Known { tally: Tally::default(), searches: searches() })).clone()
     }
 
-    /// Begins anew.
+    /// Begins anew, but for the history.
     pub(super) fn clear(&self) {
-        self.0.lock().clear();
+        // Not removed: a statement that is running would go on being counted where nobody sees it.
+        self.statements.lock().values().for_each(|known| _ = known.tally.take());
+        self.endpoints.lock().clear();
+        self.copies.lock().clear();
     }
 
-    /// A row for each: user, text, calls, failures, rows, milliseconds in all and at most, time of the last call. Of other users' statements, only those who `may` see the
-    /// text.
-    pub(super) fn rows(&self, may: impl Fn(&str) -> bool) -> Vec<Row> {
-        let all = self.0.lock();
-        let number = |of: &AtomicU64| of.load(Ordering::Relaxed);
-        let count = |of: &AtomicU64| Value::Int8(i64::try_from(number(of)).unwrap_or(i64::MAX));
-        let milliseconds = |of: &AtomicU64| Value::Float8(number(of) as f64 / 1000.0);
-        let row = |((user, text), tally): (&(Arc<str>, Arc<str>), &Arc<Tally>)| {
-            let text = if may(user) { text.to_string() } else { "<insufficient privilege>".to_owned() };
-            vec![
-                Value::Text(user.to_string()),
-                Value::Text(text),
-                count(&tally.calls),
-                count(&tally.failed),
-                count(&tally.rows),
-                milliseconds(&tally.total),
-                milliseconds(&tally.longest),
-                Value::TimestampTz(tally.last.load(Ordering::Relaxed)),
-            ]
+    /// Forgets what a catalog does not have.
+    pub(crate) fn retain(&self, catalog: &Catalog) {
+        let fragments = catalog.tables.values().flat_map(|table| &table.fragments);
+        let copies: HashSet<_> =
+            fragments.flat_map(|fragment| fragment.copies().map(|site| (fragment.id, site))).collect();
+        self.copies.lock().retain(|copy, _| copies.contains(copy));
+        self.endpoints.lock().retain(|id, _| catalog.endpoints.contains_key(id));
+    }
+
+    /// All statements. Of other users' statements, only those who `may` see the text.
+    pub(super) fn statements(&self, may: impl Fn(&str) -> bool) -> Vec<StatementTotals> {
+        let totals = |((user, text), known): (&(String, String), &Arc<Known>)| {
+            let (text, searches) = if may(user) {
+                (text.clone(), known.searches.clone())
+            } else {
+                ("<insufficient privilege>".to_owned(), vec![])
+            };
+            StatementTotals { user: user.clone(), text, totals: known.tally.totals(), searches }
         };
-        all.iter().filter(|(_, tally)| number(&tally.calls) > 0).map(row).collect()
+        self.statements.lock().iter().map(totals).filter(|statement| statement.totals.calls > 0).collect()
+    }
+
+    pub(super) fn of_endpoint(&self, endpoint: RelationId) -> Totals {
+        self.endpoints.lock().get(&endpoint).map(Tally::totals).unwrap_or_default()
+    }
+
+    pub(super) fn of_copy(&self, fragment: FragmentId, site: SiteId) -> [u64; 2] {
+        self.copies.lock().get(&(fragment, site)).copied().unwrap_or_default()
+    }
+
+    pub(super) fn count_request(&self, endpoint: RelationId, took: Duration, failed: bool) {
+        if !self.is_off {
+            self.endpoints
+                .lock()
+                .entry(endpoint)
+                .or_default()
+                .add(Call { took, failed, ..Call::default() }, clock::now());
+        }
     }
 
     /// Counts what a statement has come to, which for a query is known with its last row.
-    pub(super) fn count(&self, prepared: &Prepared, began: Instant, done: Result<Execution>) -> Result<Execution> {
+    pub(super) fn count(
+        self: &Arc<Self>,
+        prepared: &Prepared,
+        txn: Option<&Arc<dyn Transaction>>,
+        began: Instant,
+        done: Result<Execution>,
+    ) -> Result<Execution> {
         let prepared = prepared.plan.downcast_ref::<Instance>().map_or(prepared, |instance| &*instance.of);
-        let bound = prepared.plan.downcast_ref::<Bound>();
+        let bound = prepared.plan.downcast_ref::<Bound>().filter(|_| !self.is_off);
         let Some(bound) = bound.filter(|b| matches!(b.kind, Kind::Query | Kind::Keyed(_) | Kind::Change)) else {
             return done;
         };
-        let tally = bound.tally.get_or_init(|| self.of(&bound.who.current_user, text(&bound.statement, &prepared.sql)));
-        Ok(match done {
+        let known = bound.tally.lock().upgrade();
+        let known = known.unwrap_or_else(|| {
+            let known = self.of(&bound.who.current_user, text(&bound.statement, &prepared.sql), || bound.searches());
+            *bound.tally.lock() = Arc::downgrade(&known);
+            known
+        });
+        let uses = txn.map(|txn| txn.take_uses()).unwrap_or_default();
+        let rows = match done {
             Ok(Execution::Batches { columns, schema, stream, tag }) => {
-                let stream = Counted { stream, tally: tally.clone(), began, rows: 0, failed: false }.boxed();
-                Execution::Batches { columns, schema, stream, tag }
+                let (tallies, txn, call) = (self.clone(), txn.map(Arc::downgrade), Call::default());
+                let stream = Counted { stream, tallies, known, txn, began, call, uses }.boxed();
+                return Ok(Execution::Batches { columns, schema, stream, tag });
             }
-            Ok(done) => {
-                let rows = match &done {
-                    Execution::Rows { rows, .. } => rows.len() as u64,
-                    Execution::Done { rows, .. } => rows.unwrap_or_default(),
-                    _ => 0,
-                };
-                tally.add(began, rows, false);
-                done
-            }
-            Err(error) => {
-                tally.add(began, 0, true);
-                return Err(error);
-            }
-        })
+            Ok(Execution::Rows { ref rows, .. }) => rows.len() as u64,
+            Ok(Execution::Done { rows, .. }) => rows.unwrap_or_default(),
+            _ => 0,
+        };
+        self.add(&known, Call { took: began.elapsed(), failed: done.is_err(), rows, ..Call::default() }, uses);
+        done
+    }
+
+    /// Counts a statement that could not be read or bound.
+    pub(super) fn count_refusal(&self) {
+        if !self.is_off {
+            self.history.running.add(Call { failed: true, ..Call::default() }, 0);
+        }
+    }
+
+    fn add(&self, known: &Known, mut call: Call, mut uses: Vec<Use>) {
+        uses.sort_unstable();
+        uses.dedup();
+        call.fragments = uses.chunk_by(|a, b| a.fragment == b.fragment).count() as u64;
+        uses.sort_unstable_by_key(|one| one.site);
+        call.sites = uses.chunk_by(|a, b| a.site == b.site).count() as u64;
+        let now = clock::now();
+        known.tally.add(call, now);
+        // To look at views of the system is not what the history is about.
+        if call.failed || !uses.is_empty() {
+            self.history.running.add(call, now);
+            let mut copies = self.copies.lock();
+            uses.iter()
+                .for_each(|one| copies.entry((one.fragment, one.site)).or_default()[usize::from(one.writes)] += 1);
+        }
     }
 }
 
 /// A query's rows on their way.
 struct Counted {
     stream: BatchStream,
-    tally: Arc<Tally>,
+    tallies: Arc<Tallies>,
+    known: Arc<Known>,
+    txn: Option<Weak<dyn Transaction>>,
     began: Instant,
-    rows: u64,
-    failed: bool,
+    call: Call,
+    uses: Vec<Use>,
 }
 
 impl Stream for Counted {
@@ -144,8 +197,8 @@ impl Stream for Counted {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let next = self.stream.poll_next_unpin(cx);
         match &next {
-            Poll::Ready(Some(Ok(batch))) => self.rows += batch.num_rows() as u64,
-            Poll::Ready(Some(Err(_))) => self.failed = true,
+            Poll::Ready(Some(Ok(batch))) => self.call.rows += batch.num_rows() as u64,
+            Poll::Ready(Some(Err(_))) => self.call.failed = true,
             _ => {}
         }
         next
@@ -154,7 +207,10 @@ impl Stream for Counted {
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.tally.add(self.began, self.rows, self.failed);
+        // Scans may have begun after the first rows.
+        let mut uses = self.txn.as_ref().and_then(Weak::upgrade).map(|txn| txn.take_uses()).unwrap_or_default();
+        uses.append(&mut self.uses);
+        self.tallies.add(&self.known, Call { took: self.began.elapsed(), ..self.call }, uses);
     }
 }
 
@@ -210,14 +266,12 @@ mod tests {
     fn the_last_ones_are_kept() {
         let tallies = Tallies::default();
         for n in 0..MAX_STATEMENTS + 1 {
-            let tally = tallies.of("ann", format!("SELECT {n}"));
-            tally.last.store(n as i64, Ordering::Relaxed);
-            tally.calls.store(1, Ordering::Relaxed);
+            tallies.of("ann", format!("SELECT {n}"), Vec::new).tally.add(Call::default(), n as i64);
         }
-        let rows = tallies.rows(|user| user == "ann");
+        let rows = tallies.statements(|user| user == "ann");
         assert!(rows.len() <= MAX_STATEMENTS && rows.len() > MAX_STATEMENTS * 8 / 10, "{}", rows.len());
-        let has = |text: String| rows.iter().any(|row| row[1] == Value::Text(text.clone()));
+        let has = |text: String| rows.iter().any(|row| row.text == text);
         assert!(has(format!("SELECT {MAX_STATEMENTS}")) && !has("SELECT 0".to_owned()));
-        assert!(tallies.rows(|_| false).iter().all(|row| row[1] == Value::Text("<insufficient privilege>".to_owned())));
+        assert!(tallies.statements(|_| false).iter().all(|row| row.text == "<insufficient privilege>"));
     }
 }

@@ -36,6 +36,7 @@ impl World {
         let embedded = EmbeddedEngine::new(store, ParticipantId(0), 16 << 20)?;
         let node = Node::open(Box::new(Factory(embedded))).await?;
         let options = EngineOptions {
+            statistics: true,
             lock_timeout: Duration::from_secs(10),
             synchronous_commit: true,
             plans: 100,

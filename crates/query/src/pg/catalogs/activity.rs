@@ -1,10 +1,14 @@
 //! Who is connected to this node, and what statements cost.
 
-use super::table::{Definition, Source, b, o, t, table};
+use super::table::{Definition, Source, asked, b, maybe, o, t, table};
 use crate::pg::functions::definitions as def;
+use crate::rows::number;
+use crate::session::StatementTotals;
 use atoll_model::{Row, Value};
+use atoll_ports::cluster::TransactionAt;
+use futures::FutureExt as _;
 
-fn statements(source: &Source<'_>) -> Vec<Row> {
+fn statements(source: &Source<'_>) -> Vec<StatementTotals> {
     source.session.map(|session| session.statements()).unwrap_or_default()
 }
 
@@ -18,8 +22,8 @@ pub(super) fn tables() -> Vec<Definition> {
              backend_xmin:l query_id:l query:t backend_type:t",
             |s| {
                 let row = |known: Row| {
-                    let [pid, user, application, began, transaction, query_began, changed, state, query] =
-                        <[Value; 9]>::try_from(known).ok()?;
+                    let [pid, user, application, began, transaction, query_began, changed, state, xid, query] =
+                        <[Value; 10]>::try_from(known).ok()?;
                     let oid = match &user {
                         Value::Text(name) => o(def::role_oid(s.catalog, name)),
                         _ => Value::Null,
@@ -43,7 +47,7 @@ pub(super) fn tables() -> Vec<Definition> {
                         nothing(),
                         nothing(),
                         state,
-                        nothing(),
+                        xid,
                         nothing(),
                         nothing(),
                         query,
@@ -58,28 +62,26 @@ pub(super) fn tables() -> Vec<Definition> {
             "userid:o dbid:o toplevel:b queryid:l query:t plans:l total_plan_time:d calls:l total_exec_time:d min_exec_time:d \
              max_exec_time:d mean_exec_time:d stddev_exec_time:d rows:l",
             |s| {
-                let row = |known: Row| {
-                    let [user, text, calls, _, rows, total, longest, _] = <[Value; 8]>::try_from(known).ok()?;
-                    let id = Value::Int8(atoll_model::hash_values(&[&user, &text]).cast_signed());
-                    let Value::Text(user) = user else { return None };
-                    Some(vec![
+                let row = |StatementTotals { user, text, totals, .. }| {
+                    let id = Value::Int8(atoll_model::hash_values(&[&t(&user), &t(&text)]).cast_signed());
+                    vec![
                         o(def::role_oid(s.catalog, &user)),
                         o(def::DATABASE),
                         b(true),
                         id,
-                        text,
+                        t(text),
                         Value::Null,
                         Value::Null,
-                        calls.clone(),
-                        total.clone(),
+                        number(totals.calls),
+                        Value::Float8(totals.total_ms),
                         Value::Null,
-                        longest,
-                        mean(&total, &calls),
+                        Value::Float8(totals.max_ms),
+                        totals.mean_ms(),
                         Value::Null,
-                        rows,
-                    ])
+                        number(totals.rows),
+                    ]
                 };
-                statements(s).into_iter().filter_map(row).collect()
+                statements(s).into_iter().map(row).collect()
             },
         ),
     ]
@@ -87,27 +89,42 @@ pub(super) fn tables() -> Vec<Definition> {
 
 /// `atoll`'s.
 pub(super) fn own() -> Vec<Definition> {
-    let cache = table("cache", "answers:l bytes:l hits:l misses:l", |s| {
-        s.session.map(|session| session.cache()).into_iter().collect()
-    });
-    let statements = table(
-        "statements",
-        "user_name:t query:t calls:l failed:l rows:l total_ms:d mean_ms:d max_ms:d last_call:z",
-        |s| {
-            let row = |known: Row| {
-                let [user, query, calls, failed, rows, total, longest, last] = <[Value; 8]>::try_from(known).ok()?;
-                let mean = mean(&total, &calls);
-                Some(vec![user, query, calls, failed, rows, total, mean, longest, last])
-            };
-            statements(s).into_iter().filter_map(row).collect()
-        },
-    );
-    vec![cache, statements]
+    const STATEMENTS: &str = "user_name:t query:t calls:l failed:l rows:l total_ms:d mean_ms:d max_ms:d last_call:z \
+                              p95_ms:d fragments:l sites:l advice:t";
+    vec![
+        table("cache", "answers:l bytes:l hits:l misses:l", |s| {
+            s.session.map(|session| session.cache()).into_iter().collect()
+        }),
+        table("cached_answers", "user_name:t query:t bytes:l made_at:z", |s| {
+            s.session.map(|session| session.cached_answers()).unwrap_or_default()
+        }),
+        table("statements", STATEMENTS, |s| statements(s).into_iter().map(|known| statement(s, known)).collect()),
+        table("history", "began:z seconds:d statements:l failed:l rows:l mean_ms:d p95_ms:d lag_seconds:d", |s| {
+            s.session.map(|session| session.history()).unwrap_or_default()
+        }),
+        asked("waits", "node:l transaction_id:l blocked_by_node:l blocked_by:l", |asking| {
+            let at = |(node, id): TransactionAt| [node.map_or(Value::Null, |node| number(node.0.into())), number(id)];
+            let row = move |(waits, holds)| [at(waits), at(holds)].concat();
+            async move { asking.cluster.waits().await.into_iter().map(row).collect() }.boxed()
+        }),
+    ]
 }
 
-fn mean(total: &Value, calls: &Value) -> Value {
-    match (total, calls) {
-        (Value::Float8(total), Value::Int8(calls)) if *calls > 0 => Value::Float8(total / *calls as f64),
-        _ => Value::Null,
-    }
+fn statement(s: &Source<'_>, StatementTotals { user, text, totals, searches }: StatementTotals) -> Row {
+    let advice = searches.iter().find_map(|search| search.advice(totals.rows / totals.calls, s.catalog, &**s.cluster));
+    vec![
+        t(user),
+        t(text),
+        number(totals.calls),
+        number(totals.failed),
+        number(totals.rows),
+        Value::Float8(totals.total_ms),
+        totals.mean_ms(),
+        Value::Float8(totals.max_ms),
+        Value::TimestampTz(totals.last),
+        totals.p95_ms(),
+        number(totals.fragments),
+        number(totals.sites),
+        maybe(advice),
+    ]
 }

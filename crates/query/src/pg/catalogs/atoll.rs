@@ -3,7 +3,9 @@
 use super::relations::size;
 use super::table::{Definition, b, maybe, o, t, table};
 use crate::pg::functions::definitions as def;
+use crate::rows::number;
 use atoll_model::{Endpoint, ErrorKind, Fragmentation, Returns, Row, Table, Value};
+use std::collections::BTreeSet;
 
 pub(super) fn tables() -> Vec<Definition> {
     let mut tables = vec![
@@ -93,6 +95,18 @@ pub(super) fn tables() -> Vec<Definition> {
             }
             rows
         }),
+        table("site_states", "site:t state:t", |s| {
+            let state = |id| if s.cluster.is_down(id) { "down" } else { "up" };
+            s.catalog.sites.values().map(|site| vec![t(&site.name), t(state(site.id))]).collect()
+        }),
+        table("replica_uses", "fragment_id:o site:t reads:l writes:l", |s| {
+            let fragments = s.catalog.tables.values().flat_map(|x| &x.fragments);
+            let row = |(fragment, site)| {
+                let [reads, writes] = s.session.map(|session| session.uses_of(fragment, site)).unwrap_or_default();
+                vec![o(fragment.0), t(s.catalog.site_name(site)), number(reads), number(writes)]
+            };
+            fragments.flat_map(|f| f.copies().map(|site| (f.id, site))).map(row).collect()
+        }),
         table("indexes", "table_name:t name:t columns:T is_unique:b", |s| {
             let mut rows = vec![];
             for x in s.catalog.tables.values() {
@@ -104,25 +118,36 @@ pub(super) fn tables() -> Vec<Definition> {
             }
             rows
         }),
-        table("endpoints", "endpoint_id:o method:t path:t returns:t status:l owner:t definition:t", |s| {
-            let row = |endpoint: &Endpoint| {
-                let definition = &endpoint.definition;
-                vec![
-                    o(endpoint.id.0),
-                    t(definition.method.name()),
-                    t(&definition.path),
-                    t(match definition.returns {
-                        Returns::Rows => "rows",
-                        Returns::Row => "row",
-                        Returns::Blob => "blob",
-                    }),
-                    definition.status.map_or(Value::Null, |status| Value::Int8(status.into())),
-                    t(s.catalog.owner_of(endpoint.id)),
-                    t(definition.to_string()),
-                ]
-            };
-            s.catalog.endpoints.values().map(|endpoint| row(endpoint)).collect()
-        }),
+        table(
+            "endpoints",
+            "endpoint_id:o method:t path:t returns:t status:l owner:t definition:t parameters:T calls:l failed:l p95_ms:d",
+            |s| {
+                let row = |endpoint: &Endpoint| {
+                    let definition = &endpoint.definition;
+                    let parameters: BTreeSet<_> =
+                        definition.statements.iter().flat_map(|one| &one.parameters).collect();
+                    let requests = s.session.map(|session| session.requests_to(endpoint.id)).unwrap_or_default();
+                    vec![
+                        o(endpoint.id.0),
+                        t(definition.method.name()),
+                        t(&definition.path),
+                        t(match definition.returns {
+                            Returns::Rows => "rows",
+                            Returns::Row => "row",
+                            Returns::Blob => "blob",
+                        }),
+                        definition.status.map_or(Value::Null, |status| Value::Int8(status.into())),
+                        t(s.catalog.owner_of(endpoint.id)),
+                        t(definition.to_string()),
+                        Value::Array(parameters.into_iter().map(t).collect()),
+                        number(requests.calls),
+                        number(requests.failed),
+                        requests.p95_ms(),
+                    ]
+                };
+                s.catalog.endpoints.values().map(|endpoint| row(endpoint)).collect()
+            },
+        ),
         table("error_codes", "code:t sqlstate:t", |_| {
             ErrorKind::ALL.iter().map(|k| vec![t(k.code()), t(k.sqlstate())]).collect()
         }),

@@ -26,6 +26,7 @@ pub(super) fn tables() -> Vec<Definition> {
                 let tables = s.catalog.tables.values().filter(|x| !s.catalog.materialized.contains_key(&x.id));
                 let mut rows: Vec<Row> = tables.map(|x| row(&x.name, "BASE TABLE", "YES")).collect();
                 rows.extend(s.catalog.views.values().map(|v| row(&v.name, "VIEW", "NO")));
+                rows.extend(super::own().iter().map(|view| in_own_schema(row(view.name, "VIEW", "NO"))));
                 rows
             },
         ),
@@ -270,7 +271,18 @@ fn columns(s: &Source<'_>) -> Vec<Row> {
             rows.push(column(&v.name, at, name, ty, None, false, false, false));
         }
     }
+    for view in super::own() {
+        for (at, (name, ty)) in (1..).zip(&view.columns) {
+            rows.push(in_own_schema(column(view.name, at, name, ty, None, false, false, false)));
+        }
+    }
     rows
+}
+
+/// A row that begins with catalog and schema, as one of the schema `atoll`.
+fn in_own_schema(mut row: Row) -> Row {
+    row[1] = t("atoll");
+    row
 }
 
 #[expect(clippy::too_many_arguments, reason = "one for each thing that is known of a column")]

@@ -46,11 +46,13 @@ pub fn schemas(catalog: &Arc<Catalog>, cluster: &Arc<dyn Cluster>) -> Vec<(&'sta
     postgres.extend(activity::tables());
     let mut standard = information::tables();
     standard.extend(roles::information());
-    let mut own = atoll::tables();
-    own.extend(topics::tables());
-    own.extend(activity::own());
-    let own = Arc::new(SystemSchema::new(own, catalog.clone(), cluster.clone()).with_kept(catalog));
+    let own = Arc::new(SystemSchema::new(own(), catalog.clone(), cluster.clone()).with_kept(catalog));
     vec![("pg_catalog", make(postgres)), ("information_schema", make(standard)), ("atoll", own)]
+}
+
+/// The views of the schema `atoll`.
+fn own() -> Vec<Definition> {
+    [atoll::tables(), topics::tables(), activity::own()].concat()
 }
 
 /// Whether a scan reads a system table.

@@ -56,7 +56,7 @@ enum Rows {
 pub struct Definition {
     /// Its name.
     pub name: &'static str,
-    columns: Vec<(&'static str, SqlType)>,
+    pub(super) columns: Vec<(&'static str, SqlType)>,
     /// Columns that are `int2vector` or `oidvector`.
     vectors: Vec<usize>,
     /// Columns that are `oid`.

@@ -5,7 +5,10 @@ use super::scalar::{Call, Scalar, integer, text};
 use crate::clock;
 use crate::pg::uuids;
 use crate::privileges::Identity;
-use atoll_model::{Catalog, Error, ErrorKind, FragmentId, RelationId, Result, Row, Sequence, SqlType, Table, Value};
+use crate::session::{StatementTotals, Totals};
+use atoll_model::{
+    Catalog, Error, ErrorKind, FragmentId, RelationId, Result, Row, Sequence, SiteId, SqlType, Table, Value,
+};
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use futures::future::BoxFuture;
@@ -41,7 +44,17 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// `InsufficientPrivilege`.
     fn cancel(&self, process_id: i32) -> Result<bool>;
     /// The rows of `atoll.statements`.
-    fn statements(&self) -> Vec<Row>;
+    fn statements(&self) -> Vec<StatementTotals>;
+    /// The rows of `atoll.history`.
+    fn history(&self) -> Vec<Row>;
+    /// What the requests to an endpoint have come to at this node.
+    fn requests_to(&self, endpoint: RelationId) -> Totals;
+    /// How many statements of this node have read a copy, and how many have written it.
+    fn uses_of(&self, fragment: FragmentId, site: SiteId) -> [u64; 2];
+    /// The rows of `atoll.cached_answers`.
+    fn cached_answers(&self) -> Vec<Row>;
+    /// `atoll.locate(…)`; may block.
+    fn locate(&self, table: &str, key: &[&str]) -> Result<Option<String>>;
     /// `pg_stat_statements_reset()`
     ///
     /// # Errors
@@ -105,11 +118,12 @@ pub(super) fn hooks<'c>(call: &'c Call<'_>) -> Result<&'c Arc<dyn SessionAccess>
 }
 
 /// The functions here that ask the session's hooks.
-const ASKING: [&str; 29] = [
+const ASKING: [&str; 30] = [
     "pg_cancel_backend",
     "pg_stat_statements_reset",
     "atoll.resolve_transaction",
     "atoll.clear_cache",
+    "atoll.locate",
     "pg_table_size",
     "pg_relation_size",
     "pg_total_relation_size",
@@ -139,7 +153,7 @@ const ASKING: [&str; 29] = [
 ];
 
 /// System views whose rows are the session's.
-const OF_SESSION: [&str; 9] = [
+const OF_SESSION: [&str; 13] = [
     "pg_settings",
     "pg_prepared_statements",
     "pg_cursors",
@@ -147,6 +161,10 @@ const OF_SESSION: [&str; 9] = [
     "pg_stat_statements",
     "statements",
     "cache",
+    "cached_answers",
+    "history",
+    "endpoints",
+    "replica_uses",
     "consumers",
     "materialized_views",
 ];
@@ -163,7 +181,7 @@ pub fn expression_asks_session(expr: &Expr) -> bool {
 pub fn plan_asks_session(plan: &LogicalPlan) -> bool {
     let mut asks = false;
     let walked = plan.apply_with_subqueries(|node| {
-        asks |= matches!(node, LogicalPlan::TableScan(s) if OF_SESSION.contains(&s.table_name.table()));
+        asks |= matches!(node, LogicalPlan::TableScan(s) if OF_SESSION.contains(&s.table_name.table()) && crate::pg::catalogs::is_system(s));
         node.apply_expressions(|expr| {
             asks |= expression_asks_session(expr);
             Ok(TreeNodeRecursion::Continue)
@@ -216,6 +234,13 @@ pub(super) fn functions(catalog: &Arc<Catalog>, who: &Identity) -> Vec<Scalar> {
         Scalar::new("pg_stat_statements_reset", 0..=0, SqlType::Text, |call, _| {
             hooks(call)?.forget_statements()?;
             Ok(Value::Text(String::new()))
+        })
+        .volatile(),
+        Scalar::new("atoll.locate", 2..=33, SqlType::Text, |call, args| {
+            let shown = args.iter().zip(call.types.iter()).map(|(value, ty)| atoll_model::text::to_text(ty, value));
+            let key: Vec<String> = shown.skip(1).collect();
+            let found = hooks(call)?.locate(text(&args[0]), &key.iter().map(String::as_str).collect::<Vec<_>>())?;
+            Ok(found.map_or(Value::Null, Value::Text))
         })
         .volatile(),
         Scalar::new("atoll.clear_cache", 0..=0, SqlType::Text, |call, _| {

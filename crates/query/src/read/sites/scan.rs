@@ -184,6 +184,11 @@ impl fmt::Debug for SiteQueryExec {
 }
 
 impl SiteQueryExec {
+    /// What its site is asked.
+    pub(crate) fn statement(&self) -> &str {
+        &self.asked.statement
+    }
+
     fn new(table: &SiteTable, batch_size: usize) -> Self {
         let schema = table.schema.clone();
         let mut equivalence = EquivalenceProperties::new(schema.clone());

@@ -1,0 +1,77 @@
+//! Requests to one HTTP server, over TLS where its URL says so. Each has a connection of its own.
+
+use crate::tls;
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::http::request::Builder;
+use hyper::{Request, Response, header};
+use hyper_util::rt::TokioIo;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use url::{Position, Url};
+
+/// A server.
+#[derive(Clone)]
+pub(crate) struct Origin {
+    host: String,
+    pub(crate) port: u16,
+    pub(crate) tls: Option<TlsConnector>,
+}
+
+impl Origin {
+    /// That of a URL, whose parameter `sslrootcert` may name a file of authorities.
+    pub(crate) fn of(url: &Url) -> Result<Origin, String> {
+        let roots = url.query_pairs().find(|(name, _)| name == "sslrootcert").map(|(_, file)| file);
+        Ok(Origin {
+            host: url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned(),
+            port: url.port_or_known_default().unwrap_or(443),
+            tls: (url.scheme() == "https").then(|| connector(roots.as_deref())).transpose()?,
+        })
+    }
+
+    /// Sends a request for one of its URLs, and waits for the head of the answer, however long that takes.
+    pub(crate) async fn send(&self, head: Builder, url: &Url, body: Bytes) -> io::Result<Response<Incoming>> {
+        let head = head
+            .uri(&url[Position::BeforePath..])
+            .header(header::HOST, &url[Position::BeforeHost..Position::AfterPort]);
+        let request = head.body(Full::new(body)).map_err(io::Error::other)?;
+        let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
+        stream.set_nodelay(true)?;
+        let Some(tls) = &self.tls else { return exchange(stream, request).await };
+        let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
+        exchange(tls.connect(name, stream).await?, request).await
+    }
+}
+
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    request: Request<Full<Bytes>>,
+) -> io::Result<Response<Incoming>> {
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+    // It ends with the answer's last byte, or when the answer is dropped.
+    tokio::spawn(connection);
+    sender.send_request(request).await.map_err(io::Error::other)
+}
+
+/// What verifies the server: an authority's file, or those that browsers know.
+fn connector(roots: Option<&str>) -> Result<TlsConnector, String> {
+    let authorities = match roots {
+        Some(file) => tls::roots(Path::new(file))?,
+        None => RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() },
+    };
+    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(|e| e.to_string())?
+        .with_root_certificates(authorities)
+        .with_no_client_auth();
+    Ok(TlsConnector::from(Arc::new(config)))
+}

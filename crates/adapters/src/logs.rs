@@ -1,0 +1,192 @@
+//! Where log entries are read: a collector that takes OTLP over HTTP as JSON, or the bulk interface of Elasticsearch and OpenSearch.
+//!
+//! Invariant: no message repeats the URL, which may hold a password. An entry that is sent to Elasticsearch twice is there once.
+
+use crate::http::Origin;
+use atoll_model::{SqlType, Value as SqlValue, text};
+use base64::Engine as _;
+use http_body_util::{BodyExt as _, Limited};
+use hyper::{Request, StatusCode, header};
+use percent_encoding::percent_decode_str;
+use serde_json::{Map, Value, json};
+use std::time::Duration;
+use tracing::Level;
+use url::Url;
+
+/// How long a request may take.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Bytes of an answer at most.
+const ANSWER: usize = 4 << 20;
+
+/// One entry of the log.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    /// No other entry of any process has the same.
+    pub id: u128,
+    /// Microseconds since 1970.
+    pub time: i64,
+    /// How much it matters.
+    pub level: Level,
+    /// The module that has written it.
+    pub target: &'static str,
+    /// What it says.
+    pub message: String,
+    /// All are texts: an index refuses a field that is a number in one entry and a text in the next.
+    pub fields: Vec<(&'static str, String)>,
+}
+
+/// Why entries have not arrived.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Undelivered {
+    /// They may be sent again.
+    ForNow(String),
+    /// So many are refused for good; the others have arrived.
+    Refused(usize, String),
+}
+
+#[derive(Clone, Copy)]
+enum Protocol {
+    Otlp,
+    Elasticsearch,
+}
+
+/// A server that takes entries.
+pub struct Collector {
+    protocol: Protocol,
+    origin: Origin,
+    url: Url,
+    authorization: Option<String>,
+    /// What this process is called there.
+    instance: String,
+}
+
+impl Collector {
+    /// The one at `otlp+http[s]://[user:password@]host:port[/path]` or `elasticsearch+http[s]://[user:password@]host:port[/index]`.
+    ///
+    /// # Errors
+    /// What is wrong with the URL.
+    pub fn open(url: &str, instance: String) -> Result<Collector, String> {
+        let is_http = |(_, rest): &(&str, &str)| rest.starts_with("http://") || rest.starts_with("https://");
+        let (protocol, url) = match url.split_once('+').filter(is_http) {
+            Some(("otlp", url)) => (Protocol::Otlp, url),
+            Some(("elasticsearch", url)) => (Protocol::Elasticsearch, url),
+            _ => return Err("it begins with otlp+http://, elasticsearch+http:// or the same with https".into()),
+        };
+        let mut url = Url::parse(url).map_err(|error| error.to_string())?;
+        let origin = Origin::of(&url)?;
+        let path = url.path().trim_end_matches('/');
+        url.set_path(&match protocol {
+            Protocol::Otlp => format!("{}/v1/logs", path.trim_end_matches("/v1/logs")),
+            Protocol::Elasticsearch => format!("{}/_bulk", if path.is_empty() { "/atoll-logs" } else { path }),
+        });
+        url.set_query(None);
+        let authorization = url.password().map(|password| {
+            let login: Vec<u8> = percent_decode_str(&format!("{}:{password}", url.username())).collect();
+            format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(login))
+        });
+        Ok(Collector { protocol, origin, url, authorization, instance })
+    }
+
+    /// Sends entries in one request.
+    ///
+    /// # Errors
+    /// Not all have arrived.
+    pub async fn send(&self, entries: &[Entry]) -> Result<(), Undelivered> {
+        let (media_type, body) = match self.protocol {
+            Protocol::Otlp => ("application/json", self.otlp(entries).to_string()),
+            Protocol::Elasticsearch => ("application/x-ndjson", entries.iter().map(|entry| self.bulk(entry)).collect()),
+        };
+        let mut head = Request::builder().method("POST").header(header::CONTENT_TYPE, media_type);
+        if let Some(authorization) = &self.authorization {
+            head = head.header(header::AUTHORIZATION, authorization);
+        }
+        let exchange = async {
+            let (head, body) =
+                self.origin.send(head, &self.url, body.into()).await.map_err(|e| e.to_string())?.into_parts();
+            Ok((head.status, Limited::new(body, ANSWER).collect().await.map_err(|e| e.to_string())?.to_bytes()))
+        };
+        let answer = tokio::time::timeout(PATIENCE, exchange).await.unwrap_or_else(|_| Err("no answer in time".into()));
+        let (status, body) = answer.map_err(Undelivered::ForNow)?;
+        outcome(status, &serde_json::from_slice(&body).unwrap_or_default(), entries.len())
+    }
+
+    fn otlp(&self, entries: &[Entry]) -> Value {
+        let attribute = |key: &str, value: &str| json!({"key": key, "value": {"stringValue": value}});
+        let record = |entry: &Entry| {
+            let levels = [Level::TRACE, Level::DEBUG, Level::INFO, Level::WARN, Level::ERROR];
+            let fields = entry.fields.iter().map(|(name, value)| attribute(name, value));
+            json!({
+                "timeUnixNano": format!("{}000", entry.time),
+                "severityNumber": levels.iter().position(|level| *level == entry.level).map(|at| 4 * at + 1),
+                "severityText": entry.level.as_str(),
+                "body": {"stringValue": entry.message},
+                "attributes": fields.chain([attribute("log.logger", entry.target)]).collect::<Value>(),
+            })
+        };
+        json!({"resourceLogs": [{
+            "resource": {"attributes": [attribute("service.name", "atoll"), attribute("service.instance.id", &self.instance)]},
+            "scopeLogs": [{"scope": {"name": "atoll"}, "logRecords": entries.iter().map(record).collect::<Value>()}],
+        }]})
+    }
+
+    /// Two lines, with the names of the Elastic Common Schema. `create` is the one action that data streams take, too.
+    fn bulk(&self, entry: &Entry) -> String {
+        let time = text::to_text(&SqlType::Timestamp(None), &SqlValue::Timestamp(entry.time)).replace(' ', "T") + "Z";
+        let labels: Map<_, _> =
+            entry.fields.iter().map(|(name, value)| (name.replace('.', "_"), json!(value))).collect();
+        let document = json!({
+            "@timestamp": time,
+            "message": entry.message,
+            "log": {"level": entry.level.as_str(), "logger": entry.target},
+            "service": {"name": "atoll", "node": {"name": self.instance}},
+            "labels": labels,
+        });
+        format!("{}\n{document}\n", json!({"create": {"_id": format!("{:032x}", entry.id)}}))
+    }
+}
+
+/// What an answer says of so many entries. Both protocols answer 200 when they have refused some.
+fn outcome(status: StatusCode, answer: &Value, entries: usize) -> Result<(), Undelivered> {
+    let passes = |status: u64| matches!(status, 408 | 429 | 502..=504);
+    if !status.is_success() {
+        let why = format!("it answers {status}");
+        return Err(if passes(status.as_u16().into()) {
+            Undelivered::ForNow(why)
+        } else {
+            Undelivered::Refused(entries, why)
+        });
+    }
+    let items = answer["items"].as_array().into_iter().flatten().map(|item| &item["create"]);
+    // 409: it came with an earlier attempt.
+    let failed: Vec<&Value> = items.filter(|item| item["error"].is_object() && item["status"] != 409).collect();
+    if let Some(item) = failed.iter().find(|item| item["status"].as_u64().is_some_and(passes)) {
+        return Err(Undelivered::ForNow(item["error"]["type"].to_string()));
+    }
+    if let Some(item) = failed.first() {
+        return Err(Undelivered::Refused(failed.len(), item["error"]["reason"].to_string()));
+    }
+    let partial = &answer["partialSuccess"];
+    // A number of 64 bits, which may stand in quotes.
+    match partial["rejectedLogRecords"].to_string().trim_matches('"').parse() {
+        Ok(rejected @ 1..) => Err(Undelivered::Refused(entries.min(rejected), partial["errorMessage"].to_string())),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_success_may_have_refused_some() {
+        let of = |answer| outcome(StatusCode::OK, &answer, 3);
+        let item = |status| json!({"create": {"status": status, "error": {"type": "t", "reason": "r"}}});
+        assert_eq!(of(json!({"items": [{"create": {"status": 201}}, item(409)]})), Ok(()));
+        assert!(matches!(of(json!({"items": [item(400), item(409)]})), Err(Undelivered::Refused(1, _))));
+        assert!(matches!(of(json!({"items": [item(400), item(429)]})), Err(Undelivered::ForNow(_))));
+        assert!(matches!(of(json!({"partialSuccess": {"rejectedLogRecords": "2"}})), Err(Undelivered::Refused(2, _))));
+        assert_eq!((of(json!({"partialSuccess": {}})), of(Value::Null)), (Ok(()), Ok(())));
+        assert!(matches!(outcome(StatusCode::UNAUTHORIZED, &Value::Null, 3), Err(Undelivered::Refused(3, _))));
+    }
+}

@@ -1,0 +1,137 @@
+//! Sends the log to a collector, beside standard error.
+//!
+//! Invariant: whoever logs never waits. Beyond [`QUEUE`] entries on their way, new ones are dropped and counted.
+
+use std::fmt;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use atoll_adapters::logs::{Collector, Entry, Undelivered};
+use metrics::counter;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use tracing::field::{Field, Visit};
+use tracing::{Event, Subscriber};
+use tracing_subscriber::layer::{Context, Layer};
+
+const QUEUE: usize = 10_000;
+
+/// Entries of one request.
+const BATCH: usize = 500;
+
+/// Bytes that are sent of a message or a field.
+const TEXT: usize = 4096;
+
+/// How long entries gather, and the first pause after a failure: it doubles up to the longest.
+const PAUSE: Duration = Duration::from_millis(250);
+const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+
+/// How long the last entries may take when the process ends.
+const LAST: Duration = Duration::from_secs(2);
+
+/// The layer that queues entries.
+pub struct Queue(mpsc::Sender<Entry>);
+
+/// The task that sends them.
+pub struct Sender {
+    task: JoinHandle<()>,
+    ends: CancellationToken,
+}
+
+/// Begins to send. Needs a tokio runtime.
+pub fn to(collector: Collector) -> (Queue, Sender) {
+    let ((queue, entries), ends) = (mpsc::channel(QUEUE), CancellationToken::new());
+    (Queue(queue), Sender { task: tokio::spawn(send(collector, entries, ends.clone())), ends })
+}
+
+impl Sender {
+    /// Sends what is left, if that is quick.
+    pub async fn finish(self) {
+        self.ends.cancel();
+        let _ = tokio::time::timeout(LAST, self.task).await;
+    }
+}
+
+fn count(outcome: &'static str, entries: usize) {
+    counter!("atoll_log_entries_total", "outcome" => outcome).increment(entries as u64);
+}
+
+async fn send(collector: Collector, mut entries: mpsc::Receiver<Entry>, ends: CancellationToken) {
+    let (mut batch, mut pause, mut told) = (Vec::new(), PAUSE, false);
+    while !(ends.is_cancelled() && batch.is_empty() && entries.is_empty()) {
+        if !batch.is_empty() || entries.len() < BATCH {
+            ends.run_until_cancelled(tokio::time::sleep(pause)).await;
+        }
+        batch.extend(std::iter::from_fn(|| entries.try_recv().ok()).take(BATCH - batch.len()));
+        if batch.is_empty() {
+            continue;
+        }
+        let outcome = collector.send(&batch).await;
+        if let (Err(Undelivered::ForNow(why) | Undelivered::Refused(_, why)), false) = (&outcome, told) {
+            tracing::warn!(why, "the log does not reach the server that log.send names");
+        }
+        told = outcome.is_err();
+        let refused = match outcome {
+            Ok(()) => 0,
+            Err(Undelivered::Refused(refused, _)) => refused,
+            Err(Undelivered::ForNow(_)) if ends.is_cancelled() => return,
+            Err(Undelivered::ForNow(_)) => {
+                pause = (2 * pause).min(LONGEST_PAUSE);
+                continue;
+            }
+        };
+        count("refused", refused);
+        count("sent", batch.len().saturating_sub(refused));
+        batch.clear();
+        pause = PAUSE;
+    }
+}
+
+impl<S: Subscriber> Layer<S> for Queue {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        let (level, target) = (*event.metadata().level(), event.metadata().target());
+        // Or each request would be the cause of the next.
+        if target == module_path!() {
+            return;
+        }
+        let Ok(place) = self.0.try_reserve() else { return count("dropped", 1) };
+        let time = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as i64);
+        let mut fields =
+            Fields(Entry { id: rand::random(), time, level, target, message: String::new(), fields: vec![] });
+        event.record(&mut fields);
+        place.send(fields.0);
+    }
+}
+
+struct Fields(Entry);
+
+impl Visit for Fields {
+    fn record_str(&mut self, field: &Field, value: &str) {
+        let value = value[..value.floor_char_boundary(TEXT)].to_owned();
+        match field.name() {
+            "message" => self.0.message = value,
+            name => self.0.fields.push((name, value)),
+        }
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        self.record_str(field, &format!("{value:?}"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tracing_subscriber::prelude::*;
+
+    #[test]
+    fn a_full_queue_holds_up_nobody() {
+        let (queue, mut entries) = mpsc::channel(2);
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(Queue(queue)), || {
+            (0..5).for_each(|n| tracing::info!(n, "{}", "€".repeat(TEXT)));
+        });
+        let kept: Vec<Entry> = std::iter::from_fn(|| entries.try_recv().ok()).collect();
+        assert_eq!(kept.iter().map(|entry| entry.fields[0].1.as_str()).collect::<Vec<_>>(), ["0", "1"]);
+        assert_eq!(kept[0].message, "€".repeat(TEXT / 3));
+    }
+}

@@ -1,0 +1,68 @@
+//! The console: the files of `console/`, as they are committed.
+//!
+//! Invariant: they hold no data, so anybody may have them; the page asks `POST /query` for all of it. It may load nothing from elsewhere, put no
+//! text into the document as markup, and stand in no other page's frame.
+
+use super::{Failure, not_found};
+use axum::extract::Request;
+use axum::http::{Method, StatusCode, Uri, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Redirect, Response};
+
+macro_rules! files {
+    ($($name:literal),* $(,)?) => { &[$(($name, include_str!(concat!("../../console/", $name)))),*] };
+}
+
+const FILES: &[(&str, &str)] = files![
+    "index.html",
+    "console.css",
+    "icon.svg",
+    "vendor/preact.js",
+    "main.js",
+    "server.js",
+    "parts.js",
+    "plot.js",
+    "placement.js",
+    "findings.js",
+    "screens/now.js",
+    "screens/map.js",
+    "screens/query.js",
+    "screens/activity.js",
+    "screens/streams.js",
+    "screens/api.js",
+    "screens/cluster.js",
+];
+
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' blob:; \
+                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
+
+/// Answers with one of them.
+pub(super) async fn file(uri: Uri) -> Result<Response, Failure> {
+    let name = uri.path().strip_prefix("/console/").filter(|name| !name.is_empty()).unwrap_or("index.html");
+    let Some((_, text)) = FILES.iter().find(|(known, _)| *known == name) else { return Err(not_found(uri).await) };
+    let media_type = match name.rsplit('.').next() {
+        Some("html") => "text/html; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "text/javascript; charset=utf-8",
+    };
+    let headers = [
+        (header::CONTENT_TYPE, media_type),
+        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::CACHE_CONTROL, "no-cache"),
+    ];
+    Ok((headers, *text).into_response())
+}
+
+/// Leads browsers from `/` to the console, unless an endpoint answers there.
+pub(super) async fn lead_browsers(request: Request, next: Next) -> Response {
+    let accepted = request.headers().get(header::ACCEPT).and_then(|accepted| accepted.to_str().ok());
+    let is_browser = request.method() == Method::GET && accepted.is_some_and(|accepted| accepted.contains("text/html"));
+    let response = next.run(request).await;
+    if is_browser && response.status() == StatusCode::NOT_FOUND {
+        Redirect::temporary("/console").into_response()
+    } else {
+        response
+    }
+}

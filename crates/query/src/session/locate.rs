@@ -1,0 +1,45 @@
+//! Where a row lies: `atoll.locate(table, value, …)`.
+
+use atoll_model::{ColumnId, Domain, Error, ErrorKind, Fragmentation, Result, Table, Value, Zone, text};
+use atoll_ports::cluster::{FragmentRef, Transaction};
+use std::sync::Arc;
+
+/// The position of the fragment that has the row with this primary key; without such a row, of the one that takes these values of the
+/// fragmentation key.
+///
+/// # Errors
+/// The values are those of neither key; those of sites.
+pub(super) async fn locate(
+    txn: &dyn Transaction,
+    table: &Arc<Table>,
+    values: &[&str],
+    zone: &Zone,
+) -> Result<Option<usize>> {
+    let read = |positions: &[usize]| {
+        if positions.len() != values.len() || positions.iter().any(|at| table.columns[*at].hidden) {
+            let message = format!("table \"{}\" has no key of {} columns", table.name, values.len());
+            return Err(Error::new(ErrorKind::InvalidParameterValue, message));
+        }
+        let value = |(at, value): (&usize, &&str)| text::parse_in(&table.columns[*at].ty, value, zone);
+        positions.iter().zip(values).map(value).collect::<Result<Vec<Value>>>()
+    };
+    let key = read(&table.key_positions());
+    if let Ok(key) = &key {
+        let domain = |(column, value): (&ColumnId, &Value)| (*column, Domain::Values(vec![value.clone()]));
+        let candidates = table.reduce(&table.key.iter().zip(key).map(domain).collect::<Vec<_>>());
+        if let [only] = candidates[..] {
+            return Ok(Some(only));
+        }
+        for at in candidates {
+            if txn.get(&FragmentRef { table: table.clone(), at }, key).await?.is_some() {
+                return Ok(Some(at));
+            }
+        }
+    }
+    match read(&table.fragmentation_positions()) {
+        Ok(values) if !matches!(table.fragmentation, Fragmentation::Derived { .. }) => {
+            Ok(table.place_key(&values.iter().collect::<Vec<_>>()))
+        }
+        _ => key.map(|_| None),
+    }
+}

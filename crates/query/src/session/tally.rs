@@ -1,0 +1,151 @@
+//! Counts of calls and their times, which any number of threads add to without a lock.
+//!
+//! Invariant: a percentile is never below the true one, and at most a quarter above it.
+
+use crate::clock;
+use atoll_model::Value;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::time::Duration;
+
+/// Classes of times: four for each power of two of microseconds, up to 17 minutes.
+const CLASSES: usize = 4 * 29;
+
+/// What one call has come to.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Call {
+    pub(super) took: Duration,
+    pub(super) failed: bool,
+    pub(super) rows: u64,
+    pub(super) fragments: u64,
+    pub(super) sites: u64,
+}
+
+/// What calls have come to.
+pub(crate) struct Tally {
+    failed: AtomicU64,
+    rows: AtomicU64,
+    fragments: AtomicU64,
+    sites: AtomicU64,
+    /// Microseconds of all calls, and of the longest.
+    total: AtomicU64,
+    longest: AtomicU64,
+    by_time: [AtomicU64; CLASSES],
+    /// When the last one ended, or this was made, in microseconds since 1970.
+    last: AtomicI64,
+}
+
+/// A tally at a moment.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Totals {
+    pub calls: u64,
+    pub failed: u64,
+    pub rows: u64,
+    pub fragments: u64,
+    pub sites: u64,
+    pub total_ms: f64,
+    pub max_ms: f64,
+    p95_ms: f64,
+    pub last: i64,
+}
+
+impl Totals {
+    /// NULL without calls.
+    pub fn mean_ms(&self) -> Value {
+        self.of_calls(self.total_ms / self.calls as f64)
+    }
+
+    /// NULL without calls.
+    pub fn p95_ms(&self) -> Value {
+        self.of_calls(self.p95_ms)
+    }
+
+    fn of_calls(&self, ms: f64) -> Value {
+        if self.calls == 0 { Value::Null } else { Value::Float8(ms) }
+    }
+}
+
+fn class_of(micros: u64) -> usize {
+    let shift = (micros | 4).ilog2() - 2;
+    (4 * shift as usize + (micros >> shift) as usize).min(CLASSES - 1)
+}
+
+/// The longest time of a class.
+fn end_of(class: usize) -> u64 {
+    let shift = (class / 4).saturating_sub(1);
+    if class == CLASSES - 1 { u64::MAX } else { (((class - 4 * shift + 1) as u64) << shift) - 1 }
+}
+
+impl Default for Tally {
+    fn default() -> Self {
+        let [failed, rows, fragments, sites, total, longest] = Default::default();
+        let by_time = std::array::from_fn(|_| 0.into());
+        Tally { failed, rows, fragments, sites, total, longest, by_time, last: clock::now().into() }
+    }
+}
+
+impl Tally {
+    /// Counts a call that has ended at this time.
+    pub(super) fn add(&self, call: Call, now: i64) {
+        let took = u64::try_from(call.took.as_micros()).unwrap_or(u64::MAX);
+        self.by_time[class_of(took)].fetch_add(1, Relaxed);
+        self.failed.fetch_add(call.failed.into(), Relaxed);
+        self.rows.fetch_add(call.rows, Relaxed);
+        self.fragments.fetch_add(call.fragments, Relaxed);
+        self.sites.fetch_add(call.sites, Relaxed);
+        self.total.fetch_add(took, Relaxed);
+        self.longest.fetch_max(took, Relaxed);
+        self.last.store(now, Relaxed);
+    }
+
+    pub(super) fn last(&self) -> i64 {
+        self.last.load(Relaxed)
+    }
+
+    pub(super) fn totals(&self) -> Totals {
+        self.read(|counter| counter.load(Relaxed))
+    }
+
+    /// The totals, and it begins anew.
+    pub(super) fn take(&self) -> Totals {
+        self.read(|counter| counter.swap(0, Relaxed))
+    }
+
+    fn read(&self, get: impl Fn(&AtomicU64) -> u64) -> Totals {
+        let by_time = self.by_time.each_ref().map(&get);
+        let (calls, longest, mut quicker) = (by_time.iter().sum::<u64>(), get(&self.longest), 0);
+        let p95 = by_time.iter().position(|count| {
+            quicker += count;
+            quicker >= calls - calls / 20
+        });
+        Totals {
+            calls,
+            failed: get(&self.failed),
+            rows: get(&self.rows),
+            fragments: get(&self.fragments),
+            sites: get(&self.sites),
+            total_ms: get(&self.total) as f64 / 1e3,
+            max_ms: longest as f64 / 1e3,
+            p95_ms: p95.map_or(0, end_of).min(longest) as f64 / 1e3,
+            last: self.last(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_percentile_is_at_most_a_quarter_too_high() {
+        for micros in (0..5000).chain((13..29).map(|power| 1 << power)) {
+            let tally = Tally::default();
+            for took in [vec![0; 94], vec![micros], vec![1 << 40; 5]].concat() {
+                tally.add(Call { took: Duration::from_micros(took), ..Call::default() }, 0);
+            }
+            let p95 = (tally.take().p95_ms * 1e3).round() as u64;
+            assert!((micros..=micros + micros / 4).contains(&p95), "{micros}: {p95}");
+            assert_eq!(tally.totals().p95_ms(), Value::Null);
+        }
+    }
+}

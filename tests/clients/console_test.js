@@ -1,0 +1,267 @@
+// The console in Chromium, as a person uses it, at a cluster of three nodes of which one dies meanwhile.
+//
+//   node console_test.js ADDRESS SQL_PORT VICTIM PID     ADDRESS, SQL_PORT: of the node that is used; VICTIM, PID: of another one
+//
+// ATOLL_SCREENSHOTS names a directory for pictures of every screen.
+const assert = require('node:assert/strict');
+const { execSync } = require('node:child_process');
+const fs = require('node:fs');
+const http = require('node:http');
+const { gzipSync } = require('node:zlib');
+const { Client } = require('pg');
+const { chromium } = require('playwright-core');
+
+const [address, port, victim, pid] = process.argv.slice(2);
+const base = `http://${address}`;
+const HOSTILE = `<img src=x onerror="hit()">'; --`;
+const hostileName = `"${HOSTILE.replaceAll('"', '""')}"`;
+const SCREENS = ['Now', 'Map', 'Query', 'Activity', 'Streams', 'API', 'Cluster'];
+
+let page;
+const sessions = [];
+const panel = (name) => page.getByRole('region', { name, exact: true });
+const click = (name, within = page) => within.getByRole('button', { name, exact: true }).first().click();
+const sees = (text, within = page) => within.getByText(text).filter({ visible: true }).first().waitFor();
+const open = (name) => page.getByRole('navigation').getByRole('link', { name }).click();
+const picture = (name) => process.env.ATOLL_SCREENSHOTS && page.screenshot({ path: `${process.env.ATOLL_SCREENSHOTS}/${name}.png`, fullPage: true });
+
+async function session() {
+  const client = new Client({ host: address.split(':')[0], port, user: 'atoll', database: 'atoll' });
+  sessions.push(client.on('error', () => {}));
+  await client.connect();
+  return client;
+}
+
+async function confirm() {
+  await click('Run', page.getByRole('dialog'));
+  await page.locator('dialog').waitFor({ state: 'detached' });
+}
+
+async function run(statement) {
+  await page.getByLabel('Statement').fill(statement);
+  await page.keyboard.press('Control+Enter');
+}
+
+async function prepare(sql) {
+  const sites = (await sql.query('SELECT name FROM atoll.sites ORDER BY node = $1, node', [victim])).rows.map((site) => site.name);
+  for (const statement of [
+    'CREATE TABLE users (id int PRIMARY KEY, region text, name text) PARTITION BY LIST (region)',
+    `CREATE TABLE north PARTITION OF users FOR VALUES IN ('north') TABLESPACE ${sites[0]}`,
+    `CREATE TABLE south PARTITION OF users FOR VALUES IN ('south') TABLESPACE ${sites[2]}`,
+    "INSERT INTO users SELECT i, CASE i % 3 WHEN 0 THEN 'south' ELSE 'north' END, 'user ' || i FROM generate_series(1, 3000) g(i)",
+    `CREATE TABLE ${hostileName} (${hostileName} text PRIMARY KEY) WITH (fragments = 1) TABLESPACE ${sites[0]}`,
+    `CREATE TOPIC events (note text) WITH (fragments = 1) TABLESPACE ${sites[0]}`,
+    `CREATE TABLE numbers (n int) WITH (fragments = 1, cache_ttl = '5 min') TABLESPACE ${sites[0]}`,
+    'CREATE CONSUMER numbers ON events AS INSERT INTO numbers SELECT note::int FROM events',
+    "CREATE ENDPOINT GET '/users/{id}' RETURNS ROW AS SELECT name FROM users WHERE id = :id",
+    "CREATE ENDPOINT POST '/wipe' AS DELETE FROM users",
+  ]) await sql.query(statement);
+  await sql.query(`INSERT INTO ${hostileName} VALUES ($1)`, [HOSTILE]);
+  return sites;
+}
+
+async function firstView() {
+  const bodies = [];
+  const note = (response) => response.ok() && bodies.push(response.body());
+  page.on('response', note);
+  await page.goto(`${base}/`);
+  const shown = await page.waitForFunction(() => document.querySelector('.finding.good') && performance.now());
+  page.off('response', note);
+  const all = await Promise.all(bodies);
+  const [sent, compressed] = [all, all.map((body) => gzipSync(body))].map((each) => Buffer.concat(each).length);
+  console.log(`first view: ${sent} bytes, ${compressed} compressed, ${Math.round(await shown.jsonValue())} ms`);
+  assert.ok(sent < 60000);
+  await click('SQL', panel('Findings'));
+  await sees('FROM atoll.nodes');
+}
+
+async function map(sites) {
+  await open('Map');
+  await page.getByRole('combobox').selectOption('users');
+  for (const [key, fragment] of [['3', 'south'], ['4', 'north'], ['south', 'south']]) {
+    await page.getByLabel('Key').fill(key);
+    await sees(fragment, page.locator('.found'));
+  }
+  await picture('map');
+  await page.getByRole('combobox').selectOption(HOSTILE);
+  await page.getByLabel('Key').fill(HOSTILE);
+  await sees(`belongs to ${HOSTILE}`);
+  await page.locator('.found').click();
+  await page.getByLabel('To site').selectOption(sites[1]);
+  await confirm();
+  await sees(/^done$/, panel('Moves'));
+  await sees(`, at ${sites[1]}`);
+}
+
+async function query(sites) {
+  // By the keyboard alone.
+  await page.goto(`${base}/console`);
+  await sees('Findings');
+  for (const key of ['Tab', 'Tab', 'Tab', 'Enter']) await page.keyboard.press(key);
+  await page.getByLabel('Statement').waitFor();
+  for (const key of ['Tab', 'Control+a']) await page.keyboard.press(key);
+  await page.keyboard.type('SELECT region, count(*) AS people FROM users GROUP BY 1 ORDER BY 1;');
+  await page.keyboard.press('Control+Enter');
+  await sees('2000', panel('Answer'));
+  await sees(`Site ${sites[2]}`);
+  await click('Plot');
+  await sees('2,000', page.locator('.bars'));
+  await picture('query');
+  await click('Make it an endpoint');
+  await page.getByLabel('Path').fill('/regions');
+  await confirm();
+  await click('Explain and measure');
+  await sees('ships 1 row');
+  await run(`SELECT *, 9007199254740993 AS big, '=1+1' AS formula FROM ${hostileName}`);
+  await sees('9007199254740993', panel('Answer'));
+  assert.equal(await panel('Answer').getByText(HOSTILE, { exact: true }).count(), 2);
+  const [download] = await Promise.all([page.waitForEvent('download'), click('CSV')]);
+  assert.ok(fs.readFileSync(await download.path(), 'utf8').endsWith(`${hostileName},"9007199254740993","'=1+1"\r\n`));
+  await run(`SELECT ${hostileName}::int FROM ${hostileName}`);
+  await sees('<img src=x', page.getByRole('alert'));
+}
+
+async function activity(sql) {
+  await sql.query("SELECT id FROM users WHERE name = 'user 7'");
+  const [holder, waiter] = [await session(), await session()];
+  await holder.query("BEGIN; UPDATE users SET name = 'held' WHERE id = 1");
+  const waited = waiter.query("UPDATE users SET name = 'waits' WHERE id = 1").catch((error) => error.code);
+  await open('Activity');
+  await sees("name = 'waits'", panel('Locks').locator('.tree .tree'));
+  await picture('activity');
+  await click('Cancel', page.getByRole('row', { name: "name = 'waits'" }));
+  await confirm();
+  assert.equal(await waited, '57014');
+  await holder.query('ROLLBACK');
+  await click('Add an index');
+  await sees('CREATE INDEX ON users (name)');
+  await confirm();
+  await page.getByText('Add an index').waitFor({ state: 'detached' });
+}
+
+async function streams(sql) {
+  await sql.query("INSERT INTO events VALUES ('1'), ($1)", [HOSTILE]);
+  await open('Streams');
+  await sees(HOSTILE, panel('Set aside by numbers'));
+  await click('Last events');
+  await sees(HOSTILE, panel('Last events of events'));
+  await picture('streams');
+  await sql.query('CREATE OR REPLACE CONSUMER numbers ON events AS INSERT INTO numbers SELECT length(note) FROM events');
+  await click('Send again');
+  await confirm();
+  await panel('Set aside by numbers').waitFor({ state: 'detached' });
+}
+
+async function api(sql) {
+  await sql.query('SELECT sum(n) FROM numbers');
+  await open('API');
+  await sees('GET /regions');
+  await page.getByText('GET /users/{id}').click();
+  await page.getByLabel('id', { exact: true }).fill('7');
+  await page.keyboard.press('Enter');
+  await sees('"user 7"');
+  await sees('1 call, 0 failed');
+  await sees('SELECT sum(n) FROM numbers', panel('Cache'));
+  await picture('api');
+  await click('Empty the cache');
+  await confirm();
+  await sees('Answers are kept where');
+}
+
+async function narrowAndDark() {
+  await page.setViewportSize({ width: 360, height: 740 });
+  await page.emulateMedia({ colorScheme: 'dark' });
+  for (const screen of SCREENS) {
+    await open(screen);
+    await page.waitForFunction((title) => document.title.startsWith(title) && document.querySelector('section') && !document.body.innerText.includes('Asking…'), screen);
+    assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 360, screen);
+    assert.deepEqual(await page.getByRole('alert').allInnerTexts(), [], screen);
+    assert.equal(await page.locator('main img').count(), 0, screen);
+    await picture(`narrow-${screen}`);
+  }
+  await page.setViewportSize({ width: 1400, height: 800 });
+  await page.emulateMedia({ colorScheme: 'light' });
+}
+
+/** The browser's machine may do everything here without a password. A page from elsewhere may not. */
+async function foreignPage(browser, sql) {
+  const server = http.createServer((_, response) => response.setHeader('content-type', 'text/html').end(`<iframe src="${base}/console"></iframe>`));
+  await new Promise((listens) => server.listen(0, '127.0.0.1', listens));
+  const foreign = await browser.newPage();
+  await foreign.goto(`http://127.0.0.1:${server.address().port}/`);
+  const read = await foreign.evaluate(async (base) => {
+    const body = '{"query": "DELETE FROM users"}';
+    const tries = [
+      ['/query', { method: 'POST', body, headers: { 'content-type': 'application/json' } }],
+      ['/query', { method: 'POST', body, mode: 'no-cors' }],
+      ['/wipe', { method: 'POST', mode: 'no-cors' }],
+      ['/users/7', {}],
+    ];
+    return Promise.all(tries.map(([path, options]) => fetch(base + path, options).then((response) => response.text(), () => '')));
+  }, base);
+  assert.deepEqual(read, ['', '', '', '']);
+  assert.equal(await foreign.frameLocator('iframe').locator('#console').count(), 0);
+  assert.equal((await sql.query('SELECT count(*) FROM users')).rows[0].count, '3000');
+  await foreign.close();
+  server.close();
+}
+
+async function lostNode() {
+  await open('Cluster');
+  const card = page.getByRole('group', { name: `Node ${victim}` });
+  await sees('Do not stop it now', card);
+  process.kill(Number(pid), 'SIGKILL');
+  await sees('It is away', card);
+  await sees('The other nodes would be no majority');
+  await picture('cluster');
+  await open('Now');
+  await sees(`Node ${victim} is down`);
+  await sees(/of users.* cannot be read or written.*Start it again/);
+  await picture('now');
+  await open('Map');
+  await sees('south (down)');
+}
+
+async function logIn() {
+  await open('Query');
+  await run("CREATE ROLE ann LOGIN PASSWORD 'sésame'; ALTER ROLE atoll PASSWORD 'other'");
+  await panel('Answer').or(page.getByLabel('Password')).waitFor();
+  await page.reload();
+  for (const password of ['wrong', 'sésame']) {
+    await page.getByLabel('User').fill('ann');
+    await page.getByLabel('Password').fill(password);
+    await click('Log in');
+    await sees(password === 'wrong' ? 'password authentication failed' : 'Log out');
+  }
+  await run("SELECT atoll.locate('users', 4)");
+  await sees('permission denied for table users');
+  await open('Activity');
+  await sees('<insufficient privilege>');
+  await click('Log out');
+  await page.getByLabel('Password').waitFor();
+}
+
+async function main() {
+  const executablePath = execSync('command -v chromium || command -v chromium-browser').toString().trim();
+  const browser = await chromium.launch({ executablePath, args: ['--disable-gpu', '--disable-quic'] });
+  try {
+    const sql = await session();
+    const sites = await prepare(sql);
+    page = await browser.newPage({ viewport: { width: 1400, height: 800 } });
+    const wrong = [];
+    page.on('pageerror', (error) => wrong.push(error.stack));
+    page.on('request', (request) => new URL(request.url()).origin === base || wrong.push(request.url()));
+    const steps = [firstView, () => map(sites), () => query(sites), activity, streams, api, narrowAndDark, () => foreignPage(browser, sql), lostNode, logIn];
+    for (const step of steps) {
+      await step(sql).catch(async (error) => assert.fail(`${error.stack}\n${wrong}\n${await page.locator('body').innerText()}`));
+    }
+    assert.deepEqual(wrong, []);
+  } finally {
+    await Promise.all([browser.close(), ...sessions.map((client) => client.end())]);
+  }
+}
+
+main().catch((error) => {
+  console.error(error.message);
+  process.exit(1);
+});

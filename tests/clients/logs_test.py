@@ -1,0 +1,66 @@
+"""The log at a collector that is busy at first. OTLP is read by its makers' own definitions.
+
+    python logs_test.py PROGRAM
+"""
+import base64
+import datetime
+import http.server
+import json
+import queue
+import subprocess
+import sys
+import tempfile
+import threading
+
+from google.protobuf.json_format import Parse
+from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
+from opentelemetry.proto.logs.v1.logs_pb2 import SEVERITY_NUMBER_INFO
+
+
+def otlp(path, body):
+    assert path == "/at/v1/logs", path
+    for record in Parse(body, ExportLogsServiceRequest()).resource_logs[0].scope_logs[0].log_records:
+        assert (record.severity_number == SEVERITY_NUMBER_INFO) == (record.severity_text == "INFO")
+        yield record.body.string_value, record.time_unix_nano / 1e9, {a.key: a.value.string_value for a in record.attributes}
+
+
+def elasticsearch(path, body):
+    assert path == "/at/_bulk" and body.endswith(b"\n"), path
+    lines = [json.loads(line) for line in body.splitlines()]
+    assert len({action["create"]["_id"] for action in lines[::2]}) == len(lines) / 2
+    for entry in lines[1::2]:
+        yield entry["message"], datetime.datetime.fromisoformat(entry["@timestamp"]).timestamp(), entry["labels"]
+
+
+def check(protocol):
+    taken, statuses = queue.Queue(), iter([503, 429])
+
+    class Collector(http.server.BaseHTTPRequestHandler):
+        def do_POST(self):
+            assert self.headers["authorization"] == "Basic " + base64.b64encode(b"ann:p@ss").decode()
+            entries = list(protocol(self.path, self.rfile.read(int(self.headers["content-length"]))))
+            status = next(statuses, 200)
+            for entry in entries if status == 200 else []:
+                taken.put(entry)
+            self.send_response(status)
+            self.end_headers()
+
+    collector = http.server.HTTPServer(("127.0.0.1", 0), Collector)
+    threading.Thread(target=collector.serve_forever, daemon=True).start()
+    url = f"{protocol.__name__}+http://ann:p%40ss@127.0.0.1:{collector.server_port}/at"
+    with tempfile.TemporaryDirectory(suffix='"\né') as data:
+        flags = ["--data", data, "--sql-addr", "127.0.0.1:0", "--http-addr", "127.0.0.1:0", "--log-send", url]
+        server = subprocess.Popen([sys.argv[1], "serve", *flags], stderr=subprocess.PIPE, text=True)
+        try:
+            while (entry := taken.get(timeout=60))[0] != "ready":
+                pass
+        finally:
+            server.terminate()
+            said = server.communicate()[1]
+    assert entry[2]["data"] == data and abs(entry[1] - datetime.datetime.now().timestamp()) < 300, entry
+    assert [message for message, *_ in taken.queue if message in ("ready", "stopped")] == ["stopped"], taken.queue
+    assert said.count("the log does not reach") == 1 and "p%40ss" not in said, said
+
+
+check(otlp)
+check(elasticsearch)
