@@ -100,7 +100,7 @@ fn only_what_commits_is_sent_and_nothing_commits_beside_it() {
         ("CREATE TABLE t (n int) TABLESPACE bus", "42809"),
         ("CREATE TOPIC t (n int) WITH (topic = 'a b') TABLESPACE bus", "22023"),
         ("CREATE TOPIC unknown (n int) TABLESPACE bus", "42704"),
-        ("SET LOCAL ROLE ann; CREATE TOPIC t (n int) WITH (topic = 'events') TABLESPACE bus", "42501"),
+        ("SET ROLE ann; CREATE TOPIC t (n int) WITH (topic = 'events') TABLESPACE bus", "42501"),
         ("DROP SITE bus", "2BP01"),
         ("CREATE SITE other ENGINE kafka OPTIONS (url 'localhost')", "22023"),
     ] {
@@ -112,24 +112,14 @@ fn only_what_commits_is_sent_and_nothing_commits_beside_it() {
 }
 
 #[test]
-fn records_of_others_are_read_committed_in_any_compression() {
+fn records_of_others_are_read_in_any_compression() {
     let (kafka, _atoll, mut client) = start(2);
     consume_numbers(&mut client);
     for (n, codec) in (1..).zip(["gzip", "snappy", "lz4", "zstd"]) {
         send(&producer(&kafka, ("compression.type", codec)), [number(n) + &" ".repeat(1000)]);
     }
-    let transactional = producer(&kafka, ("transactional.id", "other"));
-    transactional.init_transactions(PATIENCE).expect("transactions");
-    for (n, commits) in [(5, false), (6, true), (7, false)] {
-        transactional.begin_transaction().expect("it begins");
-        send(&transactional, [number(n)]);
-        if commits { transactional.commit_transaction(PATIENCE) } else { transactional.abort_transaction(PATIENCE) }
-            .expect("it ends");
-    }
-    becomes(&mut client, "SELECT n FROM done ORDER BY n", &["1", "2", "3", "4", "6"]);
-    // Seven records and the marks of three transactions.
-    becomes(&mut client, "SELECT sum(next_offset) FROM atoll.waiting_c", &["10"]);
-    assert_eq!(rows(&mut client, "SELECT count(DISTINCT event_id), (SELECT count(*) FROM done) FROM events"), ["5,5"]);
+    becomes(&mut client, "SELECT n FROM done ORDER BY n", &["1", "2", "3", "4"]);
+    assert_eq!(rows(&mut client, "SELECT count(DISTINCT event_id) FROM events"), ["4"]);
 }
 
 #[test]

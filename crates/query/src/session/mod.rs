@@ -517,7 +517,10 @@ impl Session for SqlSession {
             () = deadline(timeout), if !timeout.is_zero() => Err(timed_out()),
             result = self.run(prepared, params) => result,
         };
-        let result = self.engine.tallies.count(prepared, self.current.txn(), began, result);
+        // What the engine asks for itself is no load.
+        let is_own = self.process_id < 0;
+        let result =
+            if is_own { result } else { self.engine.tallies.count(prepared, self.current.txn(), began, result) };
         if let Err(error) = &result {
             tracing::debug!(sqlstate = error.kind().sqlstate(), error = %error, "statement failed");
             self.current.fail();

@@ -19,6 +19,9 @@ use std::cmp::Ordering;
 use std::ops::Bound;
 use std::sync::Arc;
 
+/// So many partners a row is taken to have: to begin a join with a whole table is to look up all of them.
+const PARTNERS: u64 = 16;
+
 pub(super) struct Scan {
     pub(super) table: Arc<Table>,
     /// The fragment that was named in place of the table.
@@ -110,7 +113,12 @@ impl Scan {
     }
 
     pub(super) fn cost(&self, run: &Run<'_>, wanted: &Wanted) -> Step<u64> {
-        Ok(self.path(run, wanted)?.rows)
+        let path = self.path(run, wanted)?;
+        Ok(match path.first {
+            Some((first, _)) => path.rows.min(first.rows as u64),
+            None if path.access.is_bounded() => path.rows,
+            None => path.rows.saturating_mul(PARTNERS),
+        })
     }
 
     pub(super) async fn run(&self, run: &mut Run<'_>, wanted: &Wanted, schema: &SchemaRef) -> Step<Rows> {
