@@ -14,7 +14,7 @@ use crate::jobs::{self, Jobs};
 use crate::privileges::{Authority, Identity};
 use crate::read::{Engine, Workspace};
 use async_trait::async_trait;
-use atoll_model::{Blob, Catalog, Error, ErrorKind, RelationId, Result};
+use atoll_model::{Blob, Catalog, CatalogVersion, Error, ErrorKind, RelationId, Result};
 use atoll_ports::cluster::Cluster;
 use atoll_ports::objects::ObjectStore;
 use atoll_ports::services::Services;
@@ -26,7 +26,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// Planner states kept: one for each catalog in use and kind of session.
+/// Planner states and first settings kept: one for each catalog in use and kind of session.
 const MAX_STATES: u64 = 64;
 
 /// How the engine behaves.
@@ -47,6 +47,9 @@ pub struct EngineOptions {
 /// Catalog's address, visibility of hidden columns, who looks.
 type StateKey = (usize, bool, Identity);
 
+/// Catalog, user, role, and the settings that a client asks for.
+type StartupKey = (CatalogVersion, String, Option<String>, Vec<(String, String)>);
+
 /// What sessions share.
 pub(crate) struct Shared {
     pub(crate) cluster: Arc<dyn Cluster>,
@@ -61,6 +64,8 @@ pub(crate) struct Shared {
     pub(super) sessions: Sessions,
     pub(crate) tallies: Arc<Tallies>,
     options: EngineOptions,
+    /// What sessions begin with: each HTTP request has one.
+    first_settings: moka::sync::Cache<StartupKey, Arc<Settings>>,
     /// Planner states by catalog (its address, kept alive in the value), visibility of hidden columns, and who looks.
     states: moka::sync::Cache<StateKey, (Arc<Catalog>, Arc<SessionState>)>,
 }
@@ -120,11 +125,10 @@ impl Shared {
         self: &Arc<Self>,
         process_id: i32,
         user: &str,
-        mut settings: Settings,
+        settings: Arc<Settings>,
         notices: Vec<Notice>,
     ) -> Box<SqlSession> {
-        settings.opened();
-        let (settings, canceller) = (Arc::new(settings), Arc::new(Canceller::default()));
+        let canceller = Arc::new(Canceller::default());
         let listed = self.sessions.enter(process_id, user, &settings, &canceller);
         Box::new(SqlSession {
             engine: self.clone(),
@@ -155,7 +159,8 @@ impl Shared {
         settings.set("application_name", Some(name))?;
         // Clients' numbers are positive.
         let process_id = i32::try_from(of.0).unwrap_or(i32::MAX);
-        Ok(self.session(-process_id, role, settings, vec![]))
+        settings.opened();
+        Ok(self.session(-process_id, role, Arc::new(settings), vec![]))
     }
 }
 
@@ -184,6 +189,7 @@ impl SqlEngine {
             cluster,
             jobs,
             outside: Outside(services),
+            first_settings: moka::sync::Cache::new(MAX_STATES),
             workers: OnceLock::new(),
             partials: Partials::new(options.answers),
             read,
@@ -220,6 +226,10 @@ impl Database for SqlEngine {
                 format!("role \"{}\" is not permitted to log in", startup.user),
             ));
         };
+        let key = (catalog.version, startup.user.clone(), startup.role.clone(), startup.settings.clone());
+        if let Some(settings) = self.0.first_settings.get(&key) {
+            return Ok(self.0.session(startup.process_id, &startup.user, settings, vec![]));
+        }
         let mut settings = self.0.settings_of(&startup.user, role.superuser);
         let mut notices = vec![];
         for (name, value) in &startup.settings {
@@ -235,6 +245,11 @@ impl Database for SqlEngine {
         }
         if let Some(role) = &startup.role {
             settings.set_role(Some(role), catalog.is_superuser(role), false);
+        }
+        settings.opened();
+        let settings = Arc::new(settings);
+        if notices.is_empty() {
+            self.0.first_settings.insert(key, settings.clone());
         }
         Ok(self.0.session(startup.process_id, &startup.user, settings, notices))
     }

@@ -428,6 +428,9 @@ fn timed_out() -> Error {
 #[async_trait]
 impl Session for SqlSession {
     fn parse(&mut self, sql: &str) -> Result<Vec<Parsed>> {
+        if let Some(statement) = self.engine.plans.parsed(sql) {
+            return Ok(vec![statement]);
+        }
         let parsed = parse::parse(sql);
         if parsed.is_err() {
             self.engine.tallies.count_refusal();
@@ -439,7 +442,12 @@ impl Session for SqlSession {
             self.notice("NOTICE", "42622", format!("identifier \"{name}\" will be truncated to \"{cut}\""));
         }
         let statement = |item: parse::Item| Parsed { sql: sql[item.text].into(), tree: Arc::new(item.statement) };
-        Ok(parsed.into_iter().map(statement).collect())
+        let is_plain = matches!(&parsed[..], [only] if only.cut.is_empty());
+        let statements: Vec<Parsed> = parsed.into_iter().map(statement).collect();
+        if is_plain {
+            self.engine.plans.keep_parsed(sql, &statements[0]);
+        }
+        Ok(statements)
     }
 
     fn recall(&self, statement: &Parsed, param_types: &[Option<SqlType>]) -> Option<Arc<Prepared>> {

@@ -6,7 +6,7 @@
 use super::bound::{Bound, Kind};
 use crate::privileges::Identity;
 use atoll_model::{Catalog, SqlType};
-use atoll_ports::session::Prepared;
+use atoll_ports::session::{Parsed, Prepared};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -26,14 +26,36 @@ pub(crate) struct Key {
 pub(crate) struct Plans {
     /// The catalog is kept with the entry: while it lives, no other can have its address.
     entries: moka::sync::Cache<Key, (Arc<Catalog>, Arc<Prepared>)>,
+    /// Syntax trees of single statements with parameters, which come again and again.
+    trees: moka::sync::Cache<String, Parsed>,
     /// Address of the catalog that the entries are of.
     catalog: AtomicUsize,
+}
+
+fn recurs(sql: &str) -> bool {
+    sql.len() <= MAX_TEXT && sql.contains("$1")
 }
 
 impl Plans {
     /// A cache of at most so many statements.
     pub(crate) fn new(capacity: usize) -> Self {
-        Plans { entries: moka::sync::Cache::new(capacity as u64), catalog: AtomicUsize::new(0) }
+        Plans {
+            trees: moka::sync::Cache::new(capacity as u64),
+            entries: moka::sync::Cache::new(capacity as u64),
+            catalog: AtomicUsize::new(0),
+        }
+    }
+
+    /// The statement of a text that was kept.
+    pub(crate) fn parsed(&self, sql: &str) -> Option<Parsed> {
+        recurs(sql).then(|| self.trees.get(sql))?
+    }
+
+    /// Keeps the one statement of a text, if that will probably come again.
+    pub(crate) fn keep_parsed(&self, sql: &str, statement: &Parsed) {
+        if recurs(sql) {
+            self.trees.insert(sql.to_owned(), statement.clone());
+        }
     }
 
     /// The key of a statement; `None`: it is not shared.
