@@ -42,6 +42,12 @@ groups:
         annotations:
           summary: "consumer {{ $labels.consumer }} is 5 minutes behind"
           description: "SELECT last_error FROM atoll.consumers says what holds it up. If nothing does, it gets more events than it can take."
+      - alert: AtollConsumerFailing
+        expr: atoll_consumer_failing > 0
+        for: 5m
+        annotations:
+          summary: "consumer {{ $labels.consumer }} cannot work"
+          description: "SELECT last_error FROM atoll.consumers, at that node, says why. It goes on by itself when the cause is mended."
       - alert: AtollEventsRejected
         expr: sum by (consumer) (increase(atoll_consumer_events_total{outcome="rejected"}[10m])) > 0
         annotations:

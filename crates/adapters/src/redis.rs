@@ -72,6 +72,8 @@ impl Redis {
     async fn ask<T: FromRedisValue>(&self, command: &Cmd) -> Option<T> {
         let error = match tokio::time::timeout(PATIENCE, command.query_async(&mut self.connection()?)).await {
             Ok(Ok(answer)) => return Some(answer),
+            // One that is full still has what it had.
+            Ok(Err(error)) if error.code() == Some("OOM") => return None,
             Ok(Err(error)) => error.to_string(),
             Err(_) => "no answer in time".to_owned(),
         };

@@ -116,6 +116,13 @@ impl Zone {
             let zone = seconds(name).and_then(|west| fixed(-west));
             return zone.map(|zone| Zone::of(name, zone)).ok_or_else(|| unknown(text));
         }
+        // The name that a number of hours is given, `<+05:30>-05:30`: POSIX has no colon between the brackets.
+        let offset = name.strip_prefix('<').and_then(|rest| rest.split_once('>')).map(|(_, west)| west);
+        if let Some(zone) =
+            offset.filter(|west| west.starts_with(['+', '-'])).and_then(seconds).and_then(|west| fixed(-west))
+        {
+            return Ok(Zone::of(name, zone));
+        }
         if let Ok(zone) = TimeZone::get(name) {
             let name = zone.iana_name().unwrap_or(name).to_owned();
             return Ok(Zone::of(name, zone));

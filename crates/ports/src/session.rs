@@ -155,7 +155,7 @@ pub trait Session: Send {
         Err(Error::unsupported(format!("answers are not kept for {}", key.endpoint)))
     }
 
-    /// Keeps an answer, if the transaction that is open commits.
+    /// Keeps an answer, if the transaction that is open commits. It is the last thing that the transaction does.
     ///
     /// # Errors
     /// Those of writing.

@@ -41,7 +41,7 @@ impl Context {
     pub(super) fn explain(&self, topic: &str, error: &KafkaError) -> Error {
         let site = &self.site;
         let (kind, why) = match error.rdkafka_error_code() {
-            Some(Code::UnknownTopic | Code::UnknownTopicOrPartition | Code::UnknownPartition) => {
+            Some(Code::UnknownTopic | Code::UnknownTopicOrPartition) => {
                 return Error::new(ErrorKind::UndefinedObject, format!("site \"{site}\" has no topic \"{topic}\""));
             }
             Some(Code::AutoOffsetReset | Code::OffsetOutOfRange) => {

@@ -19,6 +19,9 @@ const BYTES: usize = 8 << 20;
 /// How long the first record of a fetch is waited for.
 const WAIT: Duration = Duration::from_millis(100);
 
+/// Of the year 9999: some producers stamp records in other units.
+const LAST_MILLISECOND: i64 = 253_402_300_799_999;
+
 /// Without its state while it fetches.
 pub(super) struct TopicReader(Option<State>);
 
@@ -28,6 +31,8 @@ struct State {
     offsets: Vec<i64>,
     /// The partitions at whose end it has been.
     ended: BTreeSet<i32>,
+    /// What came behind the last records.
+    failure: Option<KafkaError>,
 }
 
 impl TopicReader {
@@ -57,12 +62,13 @@ impl TopicReader {
             })
             .and_then(|()| consumer.assign(&assigned))
             .map_err(|error| context.explain(&topic, &error))?;
-        Ok(TopicReader(Some(State { consumer, topic, offsets, ended: BTreeSet::new() })))
+        Ok(TopicReader(Some(State { consumer, topic, offsets, ended: BTreeSet::new(), failure: None })))
     }
 }
 
 impl State {
     fn fetch(&mut self) -> KafkaResult<Fetched> {
+        self.failure.take().map_or(Ok(()), Err)?;
         let (mut records, mut bytes, mut wait) = (vec![], 0, WAIT);
         while records.len() < RECORDS
             && bytes < BYTES
@@ -71,7 +77,7 @@ impl State {
             match event {
                 Ok(message) => {
                     let value = message.payload().unwrap_or_default().to_vec();
-                    let time = message.timestamp().to_millis().unwrap_or_default().saturating_mul(1000);
+                    let time = message.timestamp().to_millis().unwrap_or_default().clamp(0, LAST_MILLISECOND) * 1000;
                     bytes += value.len();
                     records.push(Record { partition: message.partition(), offset: message.offset(), time, value });
                 }
@@ -80,16 +86,22 @@ impl State {
                 Err(KafkaError::MessageConsumption(
                     Code::BrokerTransportFailure | Code::Resolve | Code::GroupAuthorizationFailed,
                 )) => {}
-                Err(error) => return Err(error),
+                Err(error) => {
+                    self.failure = Some(error);
+                    break;
+                }
             }
         }
         // The library's positions are behind the marks of transactions too, which retention may remove.
-        let positions = self.consumer.position()?;
+        let positions = if self.failure.is_none() { self.consumer.position()? } else { TopicPartitionList::new() };
         let positions = positions.elements().into_iter().filter_map(|at| Some((at.partition(), at.offset().to_raw()?)));
         for (partition, next) in positions.chain(records.iter().map(|record| (record.partition, record.offset + 1))) {
             if let Some(offset) = self.offsets.get_mut(partition as usize) {
                 *offset = next.max(*offset);
             }
+        }
+        if let Some(error) = self.failure.take_if(|_| records.is_empty()) {
+            return Err(error);
         }
         Ok(Fetched { records, offsets: self.offsets.clone(), caught_up: self.ended.len() == self.offsets.len() })
     }

@@ -219,6 +219,7 @@ async fn bring_up_to_date(
         found.rows.iter().map(|row| Applied { id: text(row, 0), sql: text(row, 1) }).collect();
     // First, as they may be in the way of what is new.
     changes.dropped += drop_stored(client, files, &mut applied).await?;
+    forget_dropped_topics(client, &mut applied).await?;
     let mut new = vec![];
     for file in files {
         for statement in &file.statements {
@@ -301,6 +302,26 @@ async fn drop_stored(client: &mut Client, files: &[File], applied: &mut Vec<Appl
         applied.retain(|old| !notes.contains(&old.id));
     }
     Ok(gone.iter().filter(|name| there.contains(name)).count())
+}
+
+/// Forgets the topics that somebody has dropped, so that they are made again.
+async fn forget_dropped_topics(client: &mut Client, applied: &mut Vec<Applied>) -> Result<()> {
+    // Where the files drop or rename something themselves, a topic may be meant to be gone.
+    if applied.iter().any(|old| starts(&old.sql, &["DROP"]) || old.sql.to_ascii_uppercase().contains("RENAME TO")) {
+        return Ok(());
+    }
+    let there = client.query("SELECT name FROM atoll.topics").await?;
+    let there: Vec<String> = there.rows.iter().filter_map(|row| Some(row.get(0)?.into_owned())).collect();
+    let is_gone = |old: &mut Applied| {
+        let Some(Made::Other(what)) = made(&old.sql) else { return false };
+        what.strip_prefix("topic ")
+            .is_some_and(|name| !name.contains(['"', '.']) && !there.iter().any(|topic| topic == name))
+    };
+    let gone: Vec<String> = applied.extract_if(.., is_gone).map(|old| old.id).collect();
+    if !gone.is_empty() {
+        client.query(&format!("DELETE FROM {APPLIED} WHERE id IN ({})", gone.join(", "))).await?;
+    }
+    Ok(())
 }
 
 /// Whether a statement says itself that it takes the place of another.

@@ -174,7 +174,7 @@ fn an_application_is_started_changed_killed_and_removed() -> TestResult {
     // A table is not: its rows would go.
     application.change("schema.sql", "content text NOT NULL,\n    created_at", "content text,\n    created_at")?;
     let said = application.refused(&["up"]);
-    assert!(said.contains("schema.sql:9") && said.contains("table posts") && said.contains("ALTER"), "{said}");
+    assert!(said.contains("schema.sql:12") && said.contains("table posts") && said.contains("ALTER"), "{said}");
     application.change("schema.sql", "content text,\n    created_at", "content text NOT NULL,\n    created_at")?;
     fs::write(
         application.path().join("schema.sql"),
@@ -189,6 +189,11 @@ fn an_application_is_started_changed_killed_and_removed() -> TestResult {
     );
     application.change("schema.sql", "SELECT nonsense;\n", "")?;
     application.ok(&["up"]);
+
+    // A topic that is gone comes back, with its consumer.
+    application.sql("DROP TOPIC events CASCADE");
+    application.ok(&["up"]);
+    assert_eq!(application.sql("SELECT DISTINCT topic FROM atoll.consumers").trim(), "events");
 
     // What was acknowledged outlasts the process.
     let before = application.sql("SELECT count(*) FROM posts");
@@ -315,6 +320,34 @@ fn the_same_application_runs_on_a_database_server() -> TestResult {
     application.change("atoll.toml", "[server]", "[sites]\nshard1 = \"${SHARD}\"\n\n[server]")?;
     application.ok(&["up"]);
     assert_eq!(application.sql("SELECT engine FROM atoll.sites WHERE name = 'shard1'").trim(), "postgres");
+    Ok(())
+}
+
+#[test]
+fn the_same_application_runs_on_a_broker() -> TestResult {
+    let kafka = rdkafka::mocking::MockCluster::new(1)?;
+    kafka.create_topic("events", 3, 1)?;
+    let application = Application::new()?;
+    application.ok(&["up", "--site", &format!("bus=kafka://{}", kafka.bootstrap_servers())]);
+    assert!(application.ok(&["test"]).contains("12 passed, 0 failed"));
+    assert_eq!(application.sql("SELECT count(*) FROM events").trim(), "3", "the like that came twice was sent once");
+
+    // A key whose events were not sent is free again.
+    let post = || {
+        application.ask(
+            "POST",
+            "/api/posts",
+            "Idempotency-Key: k\r\nContent-Type: application/json\r\n",
+            r#"{"user_id": "ann", "content": "x"}"#,
+        )
+    };
+    kafka.broker_down(1)?;
+    application.ok(&["restart"]);
+    assert_eq!(post()?.0, 503);
+    kafka.broker_up(1)?;
+    application.ok(&["restart"]);
+    assert_eq!((post()?.0, post()?.0), (201, 201));
+    assert_eq!(application.sql("SELECT count(*) FROM events").trim(), "4");
     Ok(())
 }
 

@@ -266,3 +266,9 @@ fn collectors_get_the_log() {
     let mut command = Command::new(environment().join("venv/bin/python"));
     run(command.arg(repository().join("tests/clients/logs_test.py")).arg(atoll.get_program()), "");
 }
+
+#[test]
+fn a_kafka_broker_with_a_password_and_aborted_transactions() {
+    let (atoll, mut command) = (Atoll::start(), Command::new(environment().join("venv/bin/python")));
+    run(command.arg(repository().join("tests/clients/broker_test.py")).arg(atoll.address().port().to_string()), "");
+}

@@ -295,4 +295,9 @@ fn a_refresh_reads_the_fragments_that_have_changed() {
         );
         assert_eq!(atoll.metric(READ) - before, fragments, "{change}");
     }
+    run(
+        &mut client,
+        "INSERT INTO t VALUES (5, 1), (6, 1), (7, 2); CREATE MATERIALIZED VIEW third AS SELECT avg(n) FROM t",
+    );
+    assert_eq!(rows(&mut client, "SELECT round(avg, 15) FROM third"), ["1.333333333333333"]);
 }

@@ -94,7 +94,7 @@ fn a_site_of_the_demo_keeps_its_password() {
     // No such site; no such engine; nobody there.
     for (site, scheme, status, shown) in [
         ("macau", "postgres", 2, "there are beijing, hongkong"),
-        ("beijing", "oracle", 2, "postgres://, postgresql://, mysql:// or mariadb://"),
+        ("beijing", "oracle", 2, "postgres://, postgresql://, mysql://, mariadb://"),
         ("beijing", "postgres", 1, "site \"beijing\""),
         ("beijing", "mysql", 1, "site \"beijing\""),
     ] {

@@ -95,6 +95,9 @@ fn only_what_commits_is_sent_and_nothing_commits_beside_it() {
         ("INSERT INTO events VALUES (6, ''), (7, repeat('x', 1000000))", "54000"),
         ("DELETE FROM events", "42809"),
         ("UPDATE events SET n = 1", "42809"),
+        ("ALTER TABLE events DROP note CASCADE", "0A000"),
+        ("ALTER TABLE events RENAME note TO other", "0A000"),
+        ("CREATE CONSUMER again ON events AS INSERT INTO events (n) SELECT n FROM events", "0A000"),
         ("TRUNCATE events", "0A000"),
         ("CREATE UNIQUE INDEX ON events (n)", "0A000"),
         ("CREATE TABLE t (n int) TABLESPACE bus", "42809"),
@@ -148,6 +151,11 @@ fn bad_records_are_set_aside_and_tried_again() {
     becomes(&mut client, STATE, &["0,5,-"]);
     run(&mut client, "ALTER CONSUMER c RESTART");
     becomes(&mut client, "SELECT count(*) FROM done", &["8"]);
+    // Behind the end, the way on is no way back.
+    run(&mut client, "ALTER CONSUMER c SEEK PARTITION 0 TO 999");
+    becomes(&mut client, "SELECT last_error LIKE '%PARTITION 0 TO 9' FROM atoll.consumers", &["t"]);
+    run(&mut client, "ALTER TOPIC events SET (unknown_fields = 'ignore'); ALTER TABLE events DROP more");
+    assert_eq!(rows(&mut client, "SELECT count(n) FROM events"), ["4"]);
     assert_eq!(refused(&mut client, "ALTER CONSUMER c SEEK PARTITION 1 TO 0").0, "42704");
 }
 

@@ -19,6 +19,9 @@ const QUERIES: &[&str] = &[
     "SELECT at FROM o WHERE c IN ($1, 7) ORDER BY at NULLS FIRST LIMIT 2",
     "SELECT at FROM o WHERE at > $1 AND price > 8 ORDER BY at LIMIT 5",
     "SELECT id FROM o ORDER BY id LIMIT coalesce($1, 20)",
+    "SELECT id FROM c ORDER BY city, id DESC LIMIT $1",
+    "SELECT id / 4, min(v), max(v) FROM (SELECT id, CASE WHEN id = 2 THEN 'NaN'::float8 WHEN id > 4 THEN 'Infinity' ELSE id END v \
+     FROM c WHERE id < 8 AND id <> $1) x GROUP BY 1 ORDER BY 1",
     "SELECT id FROM c ORDER BY id DESC LIMIT 3 OFFSET $1",
     "SELECT id FROM o WHERE id < 500 AND c IS NOT DISTINCT FROM $1 ORDER BY id",
     "SELECT count(*) FROM c WHERE id IS DISTINCT FROM $1",

@@ -8,7 +8,7 @@ import { History } from './now.js';
 const TOPICS = 'SELECT name, broker, events, bytes, retention_seconds / 3600.0 AS kept_for_hours FROM atoll.topics ORDER BY name';
 const CONSUMERS = 'SELECT name, topic, waiting, lag_seconds, rejected, last_error FROM atoll.consumers ORDER BY name';
 
-/** Asked once: at a broker, the whole topic is read for it. */
+/** Not asked periodically: at a broker, the whole topic is read for it. */
 function Events({ topic }) {
   const events = useQuery(`SELECT * FROM ${name(topic)} ORDER BY event_id DESC LIMIT 20`, { period: 0, exact: true });
   return html`<${Listing} title="Last events of ${topic}" of=${events} exact empty="None has come." tools=${html`<button onClick=${refresh}>Ask again</button>`} />`;

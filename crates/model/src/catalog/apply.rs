@@ -25,6 +25,8 @@ mod tests;
 mod topics;
 mod words;
 
+pub use names::choose as choose_name;
+
 use super::{Catalog, CatalogCommand, NamedObject, NewSequence, OptionChange, Sequence, Site, SiteEngine, View};
 use crate::{CatalogVersion, ColumnId, Error, ErrorKind, RelationId, Result, SiteId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -89,6 +91,7 @@ impl Catalog {
             }
             CatalogCommand::Refresh { name, as_of } => self.refresh(name, *as_of),
             CatalogCommand::SetRefresh { name, refresh } => self.set_refresh(name, *refresh),
+            CatalogCommand::SetUnknownFields { topic, ignored } => self.set_unknown_fields(topic, *ignored),
             CatalogCommand::SetRetention { topic, retention } => self.set_retention(topic, *retention),
             CatalogCommand::CreateConsumer { definition, depends_on, replace } => {
                 self.create_consumer(definition, depends_on, *replace)
@@ -108,7 +111,7 @@ impl Catalog {
             CatalogCommand::Revoke { from, cascade } => self.revoke(from, *cascade),
             CatalogCommand::SetOwner { relation, owner } => self.set_owner(relation, owner),
             CatalogCommand::TakeAccess { relation, from } => self.take_access(relation, from),
-            CatalogCommand::TakeSequences { table, from } => self.take_sequences(table, from),
+            CatalogCommand::ReplaceTable { table, from } => self.replace_table(table, from),
             CatalogCommand::ReassignOwned { from, to } => self.reassign_owned(from, to),
             CatalogCommand::RevokeAll { role } => self.revoke_all(role),
         }

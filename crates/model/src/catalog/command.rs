@@ -193,6 +193,13 @@ pub enum CatalogCommand {
         /// When its query was run.
         as_of: Option<i64>,
     },
+    /// ALTER TOPIC … SET (unknown_fields = …)
+    SetUnknownFields {
+        /// Its name.
+        topic: String,
+        /// Whether a broker's record may have them.
+        ignored: bool,
+    },
     /// ALTER MATERIALIZED VIEW … SET (refresh = …)
     SetRefresh {
         /// Its name.
@@ -292,8 +299,8 @@ pub enum CatalogCommand {
         /// Whose.
         from: String,
     },
-    /// A table gets the sequences of another, whose place it takes.
-    TakeSequences {
+    /// A table takes the name, the sequences and the views of another, which is dropped.
+    ReplaceTable {
         /// The table.
         table: String,
         /// Whose.

@@ -64,21 +64,37 @@ impl Outside {
         }
     }
 
-    /// Sends the events of a transaction that is about to commit.
+    /// Sends events.
     ///
     /// # Errors
-    /// `NotSupported`: it has changed something else; the broker's.
-    pub(crate) async fn send(&self, txn: &dyn Transaction, topic: &Table, events: Vec<Row>) -> Result<()> {
-        if txn.has_writes() {
+    /// The broker's.
+    pub(crate) async fn send(&self, outgoing: Outgoing) -> Result<()> {
+        let Outgoing { catalog, topic, events } = outgoing;
+        let (broker, at) = self.broker(&catalog, topic.id)?;
+        let records = events.into_iter().map(|event| records::record(&topic, at, &event)).collect::<Result<_>>()?;
+        broker.send(&at.name, records).await
+    }
+}
+
+/// The events that a transaction has for a broker.
+pub(crate) struct Outgoing {
+    catalog: Arc<Catalog>,
+    topic: Arc<Table>,
+    events: Vec<Row>,
+}
+
+impl Outgoing {
+    /// Takes them from a transaction that is about to commit, if it has any. `NotSupported`: it has changed something else.
+    pub(crate) fn of(txn: &dyn Transaction) -> Option<Result<Self>> {
+        let (topic, events) = txn.take_outgoing()?;
+        Some(if txn.has_writes() {
             let message =
                 format!("a transaction that sends events to topic \"{}\" cannot change anything else", topic.name);
-            return Err(Error::unsupported(message)
-                .detail("The topic is at a broker, which cannot commit together with rows, definitions or an Idempotency-Key.")
-                .hint("A topic at any other site can."));
-        }
-        let catalog = txn.catalog();
-        let (broker, at) = self.broker(&catalog, topic.id)?;
-        let records = events.into_iter().map(|event| records::record(topic, at, &event)).collect::<Result<_>>()?;
-        broker.send(&at.name, records).await
+            Err(Error::unsupported(message)
+                .detail("The topic is at a broker, which cannot commit together with rows or definitions.")
+                .hint("A topic at any other site can."))
+        } else {
+            Ok(Outgoing { catalog: txn.catalog(), topic, events })
+        })
     }
 }

@@ -45,7 +45,9 @@ pub(crate) fn event(topic: &Table, at: &BrokerTopic, record: &Record) -> Result<
     for (name, json) in fields {
         match visible(topic).zip(&mut row).find(|(column, _)| column.name == name) {
             Some((column, place)) => {
-                *place = value(&column.ty, json).map_err(|e| e.detail(format!("Field \"{name}\".")))?
+                *place = value(&column.ty, json)
+                    .and_then(|value| carried(&column.ty, value))
+                    .map_err(|e| e.detail(format!("Field \"{name}\".")))?
             }
             None if at.ignores_unknown_fields => {}
             None => {
@@ -55,7 +57,7 @@ pub(crate) fn event(topic: &Table, at: &BrokerTopic, record: &Record) -> Result<
         }
     }
     for (column, value) in visible(topic).zip(&mut row).filter(|(_, value)| value.is_null()) {
-        *value = implied(column, record);
+        *value = implied(at, column, record);
         if column.not_null && value.is_null() {
             let message = format!("the record lacks the field \"{}\", which may not be NULL", column.name);
             return Err(Error::new(ErrorKind::NotNullViolation, message));
@@ -65,12 +67,20 @@ pub(crate) fn event(topic: &Table, at: &BrokerTopic, record: &Record) -> Result<
 }
 
 /// What a column is where a record does not say.
-pub(super) fn implied(column: &Column, record: &Record) -> Value {
+pub(super) fn implied(at: &BrokerTopic, column: &Column, record: &Record) -> Value {
     match column.name.as_str() {
-        EVENT_ID => Value::Text(uuids::of_record(record)),
+        EVENT_ID => Value::Text(uuids::of_record(&at.name, record)),
         EVENT_AT => Value::TimestampTz(record.time),
         _ => Value::Null,
     }
+}
+
+/// Queries carry fewer intervals than there are texts of.
+fn carried(ty: &SqlType, value: Value) -> Result<Value> {
+    if matches!(ty, SqlType::Interval | SqlType::Array(_)) {
+        crate::rows::to_scalar(ty, &value)?;
+    }
+    Ok(value)
 }
 
 fn value(ty: &SqlType, json: &str) -> Result<Value> {

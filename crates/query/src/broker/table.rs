@@ -120,7 +120,7 @@ impl Scan {
 
     fn row(&self, record: &Record) -> Row {
         let topic = &self.table.topic;
-        let bare = |_| records::visible(topic).map(|column| records::implied(column, record)).collect();
+        let bare = |_| records::visible(topic).map(|column| records::implied(&self.at, column, record)).collect();
         records::event(topic, &self.at, record).unwrap_or_else(bare)
     }
 }

@@ -19,8 +19,9 @@ use datafusion::sql::sqlparser::ast::{
 impl Binder<'_> {
     pub(super) fn alter_table(&self, alter: &AlterTable) -> Result<Bound> {
         let name = relation_name(&alter.name)?;
+        let sets_options = alter.operations.iter().all(|op| matches!(op, AlterTableOperation::SetOptionsParens { .. }));
         let table = match self.catalog.names.get(&name) {
-            Some(NamedObject::Table(id)) if !self.catalog.materialized.contains_key(id) => {
+            Some(NamedObject::Table(id)) if sets_options || !self.catalog.materialized.contains_key(id) => {
                 self.catalog.tables.get(id).ok_or_else(|| Error::internal("a name without its table"))?
             }
             Some(NamedObject::Fragment(_)) => {

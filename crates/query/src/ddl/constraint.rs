@@ -111,14 +111,10 @@ impl Binder<'_> {
 
 /// The name that PostgreSQL chooses for a CHECK: of the one column that it names, or of the table.
 pub(super) fn check_name(table: &str, expr: &ast::Expr, taken: impl Fn(&str) -> bool) -> String {
-    let base = match expression::columns_of(expr).as_slice() {
-        [column] => format!("{table}_{column}_check"),
-        _ => format!("{table}_check"),
-    };
-    if !taken(&base) {
-        return base;
+    match expression::columns_of(expr).as_slice() {
+        [column] => atoll_model::choose_name(table, column, "check", taken),
+        _ => atoll_model::choose_name(table, "", "check", taken),
     }
-    (1..).map(|n| format!("{base}{n}")).find(|n| !taken(n)).unwrap_or(base)
 }
 
 fn set_primary_key(table: &mut NewTable, name: Option<String>, columns: Vec<String>) -> Result<()> {

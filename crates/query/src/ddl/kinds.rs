@@ -51,7 +51,9 @@ impl Binder<'_> {
                     ErrorKind::InvalidParameterValue,
                     format!("unrecognized parameter \"{option}\""),
                 )
-                .hint("ALTER MATERIALIZED VIEW … SET takes the option refresh."));
+                .hint(
+                    "ALTER MATERIALIZED VIEW … SET takes the option refresh; ALTER TABLE … SET takes those of tables.",
+                ));
             }
             let refresh = options::period(option, value)?;
             bound.apply(CatalogCommand::SetRefresh { name: name.to_owned(), refresh });

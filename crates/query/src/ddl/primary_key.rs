@@ -5,7 +5,7 @@ use super::create::column_names;
 use super::{Binder, Bound, Step, quoted};
 use atoll_model::{
     CatalogCommand, Error, ErrorKind, FragmentBounds, Fragmentation, NewColumn, NewFragmentation, NewIndex, NewTable,
-    Result, Table, TableChange, Value,
+    Result, Table, Value,
 };
 
 impl Binder<'_> {
@@ -34,9 +34,6 @@ impl Binder<'_> {
             Error::unsupported(format!("a primary key cannot be added to table \"{}\": {why}", table.name))
                 .hint("Create a table with the key and INSERT … SELECT from this one.")
         };
-        if self.catalog.views.values().any(|v| v.depends_on.contains(&table.id)) {
-            return Err(refuse("views depend on it"));
-        }
         if self.catalog.endpoints.values().any(|e| e.depends_on.contains(&table.id)) {
             return Err(refuse("endpoints depend on it"));
         }
@@ -74,10 +71,9 @@ impl Binder<'_> {
             }
             _ => return Err(refuse("its fragments are declared one by one")),
         };
-        let temporary = format!("{}_with_key", table.name);
-        if self.catalog.names.contains_key(&temporary) {
-            return Err(refuse(&format!("the name \"{temporary}\" is taken")));
-        }
+        let free_name =
+            |label| atoll_model::choose_name(&table.name, "", label, |name| self.catalog.names.contains_key(name));
+        let temporary = free_name("with_key");
         let visible: Vec<_> = table.columns.iter().filter(|c| !c.hidden).collect();
         let made = NewTable {
             name: temporary.clone(),
@@ -92,7 +88,7 @@ impl Binder<'_> {
                     identity: None,
                 })
                 .collect(),
-            primary_key: Some((Some(name.unwrap_or_else(|| format!("{}_pkey", table.name))), columns.clone())),
+            primary_key: Some((Some(name.unwrap_or_else(|| free_name("pkey"))), columns.clone())),
             uniques: vec![],
             checks: table.checks.iter().map(|c| (c.name.clone(), c.expression.clone())).collect(),
             foreign_keys: vec![],
@@ -126,9 +122,7 @@ impl Binder<'_> {
             quoted(&temporary),
             quoted(&table.name)
         )));
-        bound.apply(CatalogCommand::TakeSequences { table: temporary.clone(), from: table.name.clone() });
-        bound.apply(CatalogCommand::DropTable { name: table.name.clone(), cascade: false });
-        bound.apply(CatalogCommand::AlterTable { table: temporary, change: TableChange::Rename(table.name.clone()) });
+        bound.apply(CatalogCommand::ReplaceTable { table: temporary, from: table.name.clone() });
         for index in &table.indexes {
             bound.apply(CatalogCommand::CreateIndex {
                 table: table.name.clone(),

@@ -81,12 +81,7 @@ pub(super) fn owned(
     ty: &SqlType,
     options: &[SequenceOptions],
 ) -> Result<NewSequence> {
-    let base = format!("{table}_{column}_seq");
-    let name = if catalog.names.contains_key(&base) {
-        (1..).map(|n| format!("{base}{n}")).find(|n| !catalog.names.contains_key(n)).unwrap_or(base)
-    } else {
-        base
-    };
+    let name = atoll_model::choose_name(table, column, "seq", |name| catalog.names.contains_key(name));
     define(name, ty, options)
 }
 

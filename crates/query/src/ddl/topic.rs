@@ -45,16 +45,18 @@ impl Binder<'_> {
 
     pub(super) fn alter_topic(&self, name: &str, changes: &[(String, String)]) -> Result<Bound> {
         let mut bound = Bound::of("ALTER TOPIC");
-        for (option, value) in changes {
-            if option != "retention" {
-                return Err(Error::new(
-                    ErrorKind::InvalidParameterValue,
-                    format!("unrecognized parameter \"{option}\""),
-                )
-                .hint("ALTER TOPIC … SET takes the option retention; ALTER TABLE takes topics, too."));
-            }
-            let retention = options::period(option, value)?;
+        if let Some((option, _)) =
+            changes.iter().find(|(option, _)| option != "retention" && option != "unknown_fields")
+        {
+            return Err(Error::new(ErrorKind::InvalidParameterValue, format!("unrecognized parameter \"{option}\""))
+                .hint("ALTER TOPIC … SET takes retention and unknown_fields; ALTER TABLE takes topics, too."));
+        }
+        let options = options::read(changes, None)?;
+        if let Some(retention) = options.retention {
             bound.apply(CatalogCommand::SetRetention { topic: name.to_owned(), retention });
+        }
+        if let Some(ignored) = options.unknown_fields {
+            bound.apply(CatalogCommand::SetUnknownFields { topic: name.to_owned(), ignored });
         }
         Ok(bound)
     }

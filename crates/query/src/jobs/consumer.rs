@@ -76,6 +76,8 @@ pub(super) async fn work(engine: Weak<Shared>, id: RelationId) {
             }
             None => once(&batch, &mut place).await,
         };
+        let fails = is_idle.is_err() || engine.jobs.trouble(of).is_some();
+        metrics::gauge!("atoll_consumer_failing", "consumer" => consumer.definition.name.clone()).set(u8::from(fails));
         match is_idle {
             Ok(is_idle) => {
                 if is_idle {

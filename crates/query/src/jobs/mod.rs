@@ -82,6 +82,7 @@ fn start(
 pub(crate) async fn run(engine: Weak<Shared>) {
     describe_gauge!("atoll_consumer_waiting_events", "Events that wait for a consumer, about");
     describe_gauge!("atoll_consumer_lag_seconds", "Age of the oldest event that waits for a consumer");
+    describe_gauge!("atoll_consumer_failing", "1 while a consumer cannot work");
     describe_counter!("atoll_cache_hits_total", "Queries that were given an answer that was kept");
     describe_counter!("atoll_cache_misses_total", "Queries whose answer could have been kept, and was not there");
     describe_counter!("atoll_consumer_events_total", "Events that a consumer has worked on, or set aside");

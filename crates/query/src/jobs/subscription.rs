@@ -29,7 +29,7 @@ pub(super) struct Subscription {
     reader: Box<dyn Reader>,
     /// As they are stored. The reader is at their offsets.
     positions: Positions,
-    surveyed: Instant,
+    next_survey: Instant,
 }
 
 /// A record, and its event or why it is none.
@@ -64,15 +64,18 @@ impl Subscription {
     pub(super) async fn step(last: Option<Subscription>, batch: &Batch<'_>) -> Result<Subscription> {
         let (broker, at) = batch.engine.outside.broker(batch.catalog, batch.consumer.topic)?;
         let mut this = match last.filter(|last| Arc::ptr_eq(&last.broker, &broker)) {
-            Some(last) if last.surveyed.elapsed() < SURVEY => last,
+            Some(last) if Instant::now() < last.next_survey => last,
             last => {
                 retry(batch).await?;
+                let began = Instant::now();
                 let positions = survey(batch, &*broker, at).await?;
+                // With many partitions or a broker far away, it takes a tenth of the time.
+                let next_survey = Instant::now() + (10 * began.elapsed()).clamp(SURVEY, 10 * SURVEY);
                 let reader = match last.filter(|last| next_offsets(&last.positions) == next_offsets(&positions)) {
                     Some(last) => last.reader,
                     None => broker.read(&at.name, &next_offsets(&positions)).await?,
                 };
-                Subscription { broker, reader, positions, surveyed: Instant::now() }
+                Subscription { broker, reader, positions, next_survey }
             }
         };
         let fetched = this.reader.fetch().await?;
@@ -116,7 +119,7 @@ async fn survey(batch: &Batch<'_>, broker: &dyn Broker, at: &BrokerTopic) -> Res
                 "partition {partition} has offsets {} to {}, and {} is next",
                 extent.start, extent.end, old.next
             ));
-            seeks.push(format!("PARTITION {partition} TO {}", extent.start));
+            seeks.push(format!("PARTITION {partition} TO {}", old.next.min(extent.end).max(extent.start)));
         }
     }
     store(batch, &stored, &positions).await?;

@@ -11,6 +11,7 @@ use crate::dml::assign::convert;
 use atoll_model::text::{Inet, rescale};
 use atoll_model::{Error, ErrorKind, MAX_SECOND_DIGITS, SqlType, TYPE_METADATA_KEY, Value, Zone};
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::expr::{Cast, ScalarFunction};
 use datafusion::logical_expr::planner::TypePlanner;
@@ -54,6 +55,9 @@ impl TypePlanner for Types {
                     Ok(item) => of(SqlType::Array(Box::new(item))),
                 }
             }
+            AstType::Numeric(ExactNumberInfo::None) | AstType::Decimal(ExactNumberInfo::None) => {
+                Ok(Some(Arc::new(Field::new(UNLIMITED, SqlType::Numeric(None).arrow(), true))))
+            }
             // PostgreSQL has up to 1000 digits: as many as there are will do, or the value is refused.
             AstType::Numeric(ExactNumberInfo::PrecisionAndScale(p, s))
             | AstType::Decimal(ExactNumberInfo::PrecisionAndScale(p, s))
@@ -92,12 +96,29 @@ pub(crate) fn without_type(expr: Expr, field: &Field) -> Expr {
     Expr::Cast(Cast::new_from_field(Box::new(expr), Arc::new(bare)))
 }
 
+/// Name of the field of a cast to `numeric` without precision, which Arrow's type does not tell from one with.
+const UNLIMITED: &str = "unlimited";
+
+/// A cast to `numeric` without precision leaves a number all digits that it has.
+pub(super) fn with_own_scale(cast: Cast, schema: &DFSchema) -> Transformed<Expr> {
+    if cast.field.name() != UNLIMITED {
+        return Transformed::no(Expr::Cast(cast));
+    }
+    match cast.expr.get_type(schema) {
+        Ok(DataType::Decimal128(_, scale)) if scale > atoll_model::UNCONSTRAINED_SCALE => Transformed::yes(*cast.expr),
+        Ok(DataType::Utf8) => Transformed::no(Expr::Cast(cast)),
+        _ => Transformed::yes(Expr::Cast(Cast::new(cast.expr, cast.field.data_type().clone()))),
+    }
+}
+
 /// A cast to one type.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct CastTo {
     name: String,
     to: SqlType,
     arrow: DataType,
+    /// To `numeric` without precision.
+    is_unlimited: bool,
     signature: Signature,
 }
 
@@ -139,6 +160,7 @@ pub(crate) fn checked(cast: &Cast, schema: &DFSchema, zone: &Zone) -> Result<Opt
         name: format!("cast_to_{target}"),
         to: target,
         arrow: arrow.clone(),
+        is_unlimited: cast.field.name() == UNLIMITED,
         signature: Signature::any(1, Volatility::Immutable),
     });
     Ok(Some(Expr::ScalarFunction(ScalarFunction::new_udf(Arc::new(udf), vec![*cast.expr.clone()]))))
@@ -217,9 +239,10 @@ impl ScalarUDFImpl for CastTo {
         let from = SqlType::of_field(field).ok_or_else(|| external(Error::internal("a cast from no SQL type")))?;
         let values = super::functions::values(&array, &from).map_err(external)?;
         let zone = zones::of(&args.config_options);
+        let to = if self.is_unlimited { &SqlType::Numeric(None) } else { &self.to };
         let cast = values
             .iter()
-            .map(|v| cast_value(&from, v, &self.to, zone))
+            .map(|v| cast_value(&from, v, to, zone))
             .collect::<atoll_model::Result<Vec<_>>>()
             .map_err(external)?;
         let made = super::functions::array_of(&self.to, cast).map_err(external)?;
@@ -296,7 +319,15 @@ fn cast_value(from: &SqlType, value: &Value, to: &SqlType, zone: &Zone) -> atoll
             let (unscaled, scale) = atoll_model::text::parse_numeric(text, None)?;
             let wanted = limits.map_or(atoll_model::UNCONSTRAINED_SCALE, |(_, s)| s);
             let precision = limits.map_or(38, |(p, _)| p);
-            rescale(unscaled, scale, wanted)
+            let rounded = rescale(unscaled, scale, wanted);
+            if limits.is_none() && unscaled != 0 && rounded == Some(0) {
+                let message =
+                    format!("numeric without scale keeps {wanted} digits after the point, and none of \"{text}\"");
+                return Err(
+                    Error::new(ErrorKind::NumericOutOfRange, message).hint("Cast it to numeric(precision, scale).")
+                );
+            }
+            rounded
                 .filter(|v| atoll_model::text::fits_precision(*v, precision))
                 .map(|v| Value::Numeric(v, wanted))
                 .ok_or_else(|| Error::new(ErrorKind::NumericOutOfRange, "numeric field overflow"))?

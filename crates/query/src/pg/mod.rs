@@ -7,6 +7,7 @@ pub mod catalogs;
 pub mod functions;
 pub(crate) mod in_lists;
 mod introspect;
+pub(crate) mod origins;
 pub mod parse;
 pub mod rewrite;
 pub(crate) mod unknown;

@@ -3,7 +3,7 @@
 //! Invariant: such a literal becomes a constant of that type as PostgreSQL reads it, or fails with PostgreSQL's error; it never
 //! turns what it stands beside into text.
 
-use super::zones;
+use super::{origins, zones};
 use crate::{expressions, rows};
 use atoll_model::{Error, ErrorKind, SqlType};
 use datafusion::common::config::ConfigOptions;
@@ -20,7 +20,12 @@ use std::sync::Arc;
 pub(crate) fn sql_type(expr: &Expr, schema: &DFSchema) -> Option<SqlType> {
     match expr {
         Expr::Literal(ScalarValue::Null, _) | Expr::Placeholder(_) => None,
-        _ => expr.to_field(schema).ok().and_then(|(_, field)| SqlType::of_field(&field)),
+        _ => match SqlType::of_field(&expr.to_field(schema).ok()?.1)? {
+            SqlType::Text | SqlType::Jsonb | SqlType::Inet => {
+                origins::of_expr(expr, schema, &|_| None).or(Some(SqlType::Text))
+            }
+            other => Some(other),
+        },
     }
 }
 
@@ -125,13 +130,18 @@ impl AnalyzerRule for UnknownLiterals {
             if let LogicalPlan::Unnest(unnest) = node {
                 return without_keys(unnest);
             }
-            let mut schema = expressions::inputs(&node);
+            let mut schema = origins::inputs(&node)?;
             if let LogicalPlan::TableScan(scan) = &node {
                 schema.merge(&scan.projected_schema);
             }
             let sorts = matches!(node, LogicalPlan::Sort(_));
+            // The types of its columns are settled.
+            let is_values = matches!(node, LogicalPlan::Values(_));
             expressions::map(node, |expr| {
-                let mut rewritten = expr.transform_up(|e| typed(e, &schema))?;
+                let mut rewritten = expr.transform_up(|e| match e {
+                    Expr::Cast(cast) if !is_values => Ok(super::casts::with_own_scale(cast, &schema)),
+                    e => typed(e, &schema)?.transform_data(|e| by_keys(e, &schema)),
+                })?;
                 // Some are not ordered like what carries them.
                 let ty = sql_type(&rewritten.data, &schema).filter(|_| sorts);
                 let key = ty.as_ref().and_then(super::functions::order_key);
@@ -192,6 +202,59 @@ pub(crate) fn compared(expr: Expr, ty: &SqlType) -> Expr {
         Some(key) => super::functions::call(key, vec![expr]),
         None => expr,
     }
+}
+
+/// Has values compared by their keys where the planner of operators was not asked, or did not know their type.
+fn by_keys(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    use Operator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
+    let keyed_type = |e: &Expr| sql_type(e, schema).filter(|ty| super::functions::order_key(ty).is_some());
+    let found = match &expr {
+        Expr::BinaryExpr(BinaryExpr { left, op: op @ (Eq | NotEq | Lt | LtEq | Gt | GtEq), right }) => {
+            // Equal addresses are carried alike, and found by an index.
+            keyed_type(left)
+                .or_else(|| keyed_type(right))
+                .filter(|ty| *ty == SqlType::Jsonb || *ty == SqlType::Inet && !matches!(op, Eq | NotEq))
+        }
+        Expr::Case(Case { expr: Some(operand), .. }) => keyed_type(operand),
+        Expr::ScalarFunction(call) if call.name() == "nullif" && call.args.len() == 2 => {
+            call.args.iter().find_map(keyed_type)
+        }
+        Expr::AggregateFunction(call) if !call.params.distinct && call.func.name().ends_with("_agg") => {
+            call.params.order_by.iter().find_map(|key| keyed_type(&key.expr))
+        }
+        _ => None,
+    };
+    let Some(ty) = found else { return Ok(Transformed::no(expr)) };
+    let keyed = |e: Expr| resolve(e, &ty).map(|e| Box::new(compared(e, &ty)));
+    Ok(Transformed::yes(match expr {
+        Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
+            Expr::BinaryExpr(BinaryExpr::new(keyed(*left)?, op, keyed(*right)?))
+        }
+        Expr::Case(mut case) => {
+            for value in case.expr.iter_mut().chain(case.when_then_expr.iter_mut().map(|(when, _)| when)) {
+                *value = keyed(std::mem::take(&mut **value))?;
+            }
+            Expr::Case(case)
+        }
+        Expr::ScalarFunction(call) => {
+            let (value, other) = (&call.args[0], &call.args[1]);
+            let differ = Expr::BinaryExpr(BinaryExpr::new(
+                keyed(value.clone())?,
+                Operator::IsDistinctFrom,
+                keyed(other.clone())?,
+            ));
+            Expr::Case(Case::new(None, vec![(Box::new(differ), Box::new(value.clone()))], None))
+        }
+        Expr::AggregateFunction(mut call) => {
+            for key in &mut call.params.order_by {
+                if let Some(ty) = keyed_type(&key.expr) {
+                    key.expr = compared(std::mem::take(&mut key.expr), &ty);
+                }
+            }
+            Expr::AggregateFunction(call)
+        }
+        other => other,
+    }))
 }
 
 fn typed(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
@@ -307,7 +370,7 @@ fn typed(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
             if matches!(call.func.name(), "greatest" | "least")
                 && let Some(ty) = call.args.iter().filter(|e| order_key(e).is_some()).find_map(|e| sql_type(e, schema))
             {
-                let message = format!("{}({ty}, …)", call.func.name());
+                let message = format!("{}({ty}, …) is not supported", call.func.name());
                 return Err(DataFusionError::External(Box::new(Error::unsupported(message))));
             }
             if !call.args.iter().any(is_open) {

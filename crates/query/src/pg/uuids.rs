@@ -45,12 +45,14 @@ pub(crate) fn first_of(micros: i64) -> String {
     of_ticks(ticks(micros), 1 << 63).to_string()
 }
 
-/// That of a broker's record which brings none: its time, with its partition and offset in the place of the fraction and the random bits.
-pub(crate) fn of_record(record: &Record) -> String {
-    let (partition, offset) = (u64::from(record.partition.unsigned_abs()), record.offset.unsigned_abs());
-    let millis = ticks(record.time.min(1 << 56)) >> FRACTION;
-    let rest = 1 << 63 | (partition & 0xfff) << 50 | offset & ((1 << 50) - 1);
-    let uuid = of_ticks(millis << FRACTION | partition >> 12 & 0xfff, rest.into());
+/// That of a broker's record which brings none: its time, with its topic, partition and offset in the place of the fraction and the random bits.
+pub(crate) fn of_record(topic: &str, record: &Record) -> String {
+    // FNV-1a: it has to be the same in every version.
+    let topic = topic.bytes().fold(0x811c_9dc5, |hash: u32, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    let place = u64::from(topic.wrapping_add_signed(record.partition));
+    let millis = ticks(record.time) >> FRACTION;
+    let rest = (1 << 63) | ((place & 0xf_ffff) << 42) | (record.offset.unsigned_abs() & ((1 << 42) - 1));
+    let uuid = of_ticks((millis << FRACTION) | (place >> 20), rest.into());
     uuid.hyphenated().encode_lower(&mut Uuid::encode_buffer()).to_owned()
 }
 

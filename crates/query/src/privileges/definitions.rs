@@ -173,6 +173,7 @@ fn may_apply(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Result<
             create_table(table, catalog, role)
         }
         CatalogCommand::SetRetention { topic: name, .. }
+        | CatalogCommand::SetUnknownFields { topic: name, .. }
         | CatalogCommand::Refresh { name, .. }
         | CatalogCommand::SetRefresh { name, .. } => owns(catalog, role, name),
         CatalogCommand::CreateConsumer { definition, .. } => {
@@ -219,7 +220,7 @@ fn may_apply(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Result<
             may_create(catalog, owner)
         }
         // For a primary key, which is an index.
-        CatalogCommand::TakeSequences { from, .. } => owns(catalog, role, from),
+        CatalogCommand::ReplaceTable { from, .. } => owns(catalog, role, from),
         CatalogCommand::TakeAccess { relation: _, from } => {
             owns(catalog, role, from)?;
             may_create(catalog, role)

@@ -7,6 +7,7 @@
 
 use super::error::external;
 use crate::expressions;
+use crate::pg::origins;
 use crate::pg::unknown::{compared, sql_type};
 use atoll_model::{Error, SqlType};
 use datafusion::common::config::ConfigOptions;
@@ -29,12 +30,17 @@ impl AnalyzerRule for EqualByKey {
 
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
         plan.transform_up_with_subqueries(|node| {
-            let schema = expressions::inputs(&node);
+            let schema = origins::inputs(&node)?;
             let node = expressions::map(node, |e| e.transform_up(|e| within(e, &schema)))?;
             node.transform_data(|node| match node {
                 LogicalPlan::Aggregate(aggregate) => groups(aggregate),
                 LogicalPlan::Distinct(Distinct::All(input))
-                    if input.schema().fields().iter().any(|f| has_key(SqlType::of_field(f))) =>
+                    if input
+                        .schema()
+                        .fields()
+                        .iter()
+                        .enumerate()
+                        .any(|(at, f)| has_key(origins::of_output(&input, at).or(SqlType::of_field(f)))) =>
                 {
                     let columns = input.schema().columns().into_iter().map(Expr::Column).collect();
                     groups(Aggregate::try_new(input, columns, vec![])?)
@@ -63,14 +69,14 @@ fn within(e: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     match e {
         Expr::InSubquery(InSubquery { expr, subquery, negated }) => Ok(match keyed(&expr, schema) {
             Some(key) => {
-                let subquery = keys_of(subquery)?;
+                let subquery = keys_of(subquery, sql_type(&expr, schema))?;
                 Transformed::yes(Expr::InSubquery(InSubquery { expr: Box::new(key), subquery, negated }))
             }
             None => Transformed::no(Expr::InSubquery(InSubquery { expr, subquery, negated })),
         }),
         Expr::SetComparison(SetComparison { expr, subquery, op, quantifier }) => Ok(match keyed(&expr, schema) {
             Some(key) => {
-                let subquery = keys_of(subquery)?;
+                let subquery = keys_of(subquery, sql_type(&expr, schema))?;
                 Transformed::yes(Expr::SetComparison(SetComparison { expr: Box::new(key), subquery, op, quantifier }))
             }
             None => Transformed::no(Expr::SetComparison(SetComparison { expr, subquery, op, quantifier })),
@@ -96,18 +102,18 @@ fn within(e: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     }
 }
 
-/// A subquery of one column, as the keys of its values.
-fn keys_of(subquery: Subquery) -> Result<Subquery> {
+/// A subquery of one column, as the keys of its values, which are compared with one of type `ty`.
+fn keys_of(subquery: Subquery, ty: Option<SqlType>) -> Result<Subquery> {
     let plan = subquery.subquery.clone();
     let columns = plan.schema().columns().into_iter().map(Expr::Column);
-    let keys = columns.map(|e| keyed(&e, plan.schema()).unwrap_or(e)).collect();
+    let keys = columns.map(|e| ty.iter().fold(e, compared)).collect();
     let keys = LogicalPlan::Projection(Projection::try_new(keys, plan)?);
     Ok(Subquery { subquery: Arc::new(keys), ..subquery })
 }
 
 /// Groups by keys, of which each gives the first of its values.
 fn groups(aggregate: Aggregate) -> Result<Transformed<LogicalPlan>> {
-    let input = aggregate.input.schema().clone();
+    let input = origins::inputs(&LogicalPlan::Aggregate(aggregate.clone()))?;
     if let [Expr::GroupingSet(sets)] = aggregate.group_expr.as_slice() {
         if sets.distinct_expr().into_iter().any(|e| keyed(e, &input).is_some()) {
             return Err(external(Error::unsupported("GROUPING SETS over jsonb or interval values are not supported")));

@@ -384,6 +384,8 @@ fn misplaced(text: &str, lower: &str) -> Option<Error> {
         Error::new(ErrorKind::InvalidParameterValue, text.to_owned())
     } else if has("unable to represent") && has("months") {
         Error::new(ErrorKind::DatetimeOverflow, "interval out of range")
+    } else if has("cannot convert") && has("to datetime") {
+        Error::new(ErrorKind::DatetimeOverflow, "timestamp out of range")
     } else if has("negative substring length") {
         Error::new(ErrorKind::Substring, "negative substring length not allowed")
     } else {

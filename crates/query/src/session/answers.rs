@@ -1,10 +1,12 @@
 //! Answers that are kept, so that a request which is sent again changes nothing and gets the first one.
 //!
 //! Invariant: an answer is committed with what its request has changed. Whoever asks for it holds its key until the transaction ends, so of two equal requests one waits for the other.
+//! A broker commits by itself: there the key is committed before the events are sent, and the answer after, so that they are never sent twice.
 
 use super::SqlSession;
+use crate::broker::Outgoing;
 use crate::clock;
-use atoll_model::{ANSWERS, Error, Result, Table, Value};
+use atoll_model::{ANSWERS, Error, ErrorKind, Outcome, Result, Table, Value};
 use atoll_ports::cluster::{TableLock, Transaction};
 use atoll_ports::session::{KeptAnswer, RequestKey};
 use atoll_ports::site::RowChange;
@@ -23,15 +25,52 @@ impl SqlSession {
         let (Some(request), Some(answer)) = (texts.next(), texts.next()) else {
             return Err(Error::internal("an answer was kept without its text"));
         };
+        if answer.is_empty() {
+            let message = "the broker has not confirmed the events of the first request with this Idempotency-Key";
+            return Err(Error::new(ErrorKind::StatementCompletionUnknown, message)
+                .indeterminate()
+                .hint("They may be on their way. A request with a new key sends them again."));
+        }
         Ok(Some(KeptAnswer { request, answer }))
     }
 
-    /// Keeps an answer, if the transaction commits.
+    /// Keeps an answer, if the transaction commits. One that has events for a broker is committed here.
     pub(super) async fn write_answer(&mut self, key: &RequestKey, kept: KeptAnswer) -> Result<()> {
         let (txn, table) = self.answers().await?;
-        let mut row = values(key);
-        row.extend([Value::Text(kept.request), Value::Text(kept.answer), Value::TimestampTz(clock::now())]);
-        txn.write(&table, vec![RowChange::Insert(row)]).await
+        let row = |answer: String| {
+            [
+                values(key),
+                vec![Value::Text(kept.request.clone()), Value::Text(answer), Value::TimestampTz(clock::now())],
+            ]
+            .concat()
+        };
+        let Some(outgoing) = Outgoing::of(&*txn).transpose()? else {
+            return txn.write(&table, vec![RowChange::Insert(row(kept.answer))]).await;
+        };
+        let old = row(String::new());
+        txn.write(&table, vec![RowChange::Insert(old.clone())]).await?;
+        self.current.commit().await?;
+        drop(txn);
+        let sent = self.engine.outside.send(outgoing).await;
+        let change = match &sent {
+            Ok(()) => RowChange::Update { old, new: row(kept.answer) },
+            Err(error) if error.outcome() == Outcome::Determinate => RowChange::Delete(old),
+            Err(_) => return sent,
+        };
+        if let Err(error) = self.change_answer(key, change).await {
+            tracing::warn!(%error, "an answer could not be kept; its request is refused if it comes again");
+            self.current.rollback();
+        }
+        sent
+    }
+
+    async fn change_answer(&mut self, key: &RequestKey, change: RowChange) -> Result<()> {
+        let (txn, table) = self.answers().await?;
+        txn.lock_table(&table, TableLock::Write).await?;
+        if txn.find_unique(&table, None, &values(key)).await?.is_some() {
+            txn.write(&table, vec![change]).await?;
+        }
+        self.current.commit().await.map(drop)
     }
 
     async fn answers(&mut self) -> Result<(Arc<dyn Transaction>, Arc<Table>)> {

@@ -14,7 +14,9 @@ use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, Tr
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::execution_props::ExecutionProps;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
-use datafusion::logical_expr::{ColumnarValue, Expr as Planned, ExprSchemable, Limit, LogicalPlan};
+use datafusion::logical_expr::{
+    ColumnarValue, EmptyRelation, Expr as Planned, ExprSchemable, FetchType, Limit, LogicalPlan,
+};
 use datafusion::physical_expr::create_physical_expr;
 use datafusion::sql::sqlparser::ast::{Expr, Statement as Ast};
 use std::collections::BTreeMap;
@@ -139,7 +141,15 @@ pub(super) fn literal_limits(plan: LogicalPlan) -> datafusion::common::Result<Lo
     plan.transform_up_with_subqueries(|node| match node {
         LogicalPlan::Limit(Limit { skip, fetch, input }) => {
             let fold = |e: Option<Box<Planned>>| e.map(|e| literal(*e).map(Box::new)).transpose();
-            Ok(Transformed::yes(LogicalPlan::Limit(Limit { skip: fold(skip)?, fetch: fold(fetch)?, input })))
+            let limit = Limit { skip: fold(skip)?, fetch: fold(fetch)?, input };
+            Ok(Transformed::yes(match limit.get_fetch_type() {
+                // As the optimizer would have it: a sort for no rows panics.
+                Ok(FetchType::Literal(Some(0))) => LogicalPlan::EmptyRelation(EmptyRelation {
+                    produce_one_row: false,
+                    schema: limit.input.schema().clone(),
+                }),
+                _ => LogicalPlan::Limit(limit),
+            }))
         }
         node => Ok(Transformed::no(node)),
     })

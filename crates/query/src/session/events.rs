@@ -14,7 +14,7 @@ use atoll_ports::session::Execution;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange, ScanRequest};
 use datafusion::catalog::TableProvider;
 use datafusion::datasource::MemTable;
-use datafusion::sql::sqlparser::ast::Statement as Ast;
+use datafusion::sql::sqlparser::ast::{Insert, Statement as Ast, TableObject};
 use futures::TryStreamExt as _;
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;
@@ -124,6 +124,13 @@ impl SqlSession {
         let Some(topic) = topic else { return Ok(()) };
         let (mark, nothing) = (txn.savepoint(), relation_of(topic, &Vec::<Row>::new())?);
         for statement in &consumer.statements {
+            if let Statement::Sql(ast) = changing(statement)?
+                && let Ast::Insert(Insert { table: TableObject::TableName(name), .. }) = &*ast
+                && catalog.at_broker(dml::target(&catalog, name)?.id).is_some()
+            {
+                return Err(Error::unsupported("a consumer cannot send events to a broker")
+                    .detail("The broker cannot commit together with the consumer's position."));
+            }
             // Places in it are none in what the client has sent.
             self.run_for_events(statement, &topic.name, &nothing).await.map_err(Error::without_position)?;
         }

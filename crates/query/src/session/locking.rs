@@ -299,6 +299,11 @@ fn lockable(catalog: &Catalog, factor: &TableFactor, ctes: &[String]) -> Result<
                 return Err(Error::unsupported(format!("FOR UPDATE of the view \"{name}\" is not supported"))
                     .hint("Lock the rows of the tables that it reads."));
             }
+            if catalog.table(&name).is_some_and(|table| catalog.at_broker(table.id).is_some()) {
+                return Err(Error::unsupported(format!(
+                    "events of topic \"{name}\" are at a broker, and have no locks"
+                )));
+            }
             Ok(catalog.table(&name).cloned())
         }
         TableFactor::Derived { .. } => Err(Error::unsupported("FOR UPDATE of a subquery in FROM is not supported")

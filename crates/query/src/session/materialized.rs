@@ -8,9 +8,10 @@ use crate::clock;
 use crate::ddl::Step;
 use crate::dml;
 use crate::privileges;
-use atoll_model::{CatalogCommand, Error, ErrorKind, Result, Row, SqlType, Value};
+use atoll_model::{CatalogCommand, Error, ErrorKind, NewColumn, Result, Row, SqlType, Value};
 use atoll_ports::cluster::{FragmentRef, TableLock, Transaction};
 use atoll_ports::session::Execution;
+use datafusion::arrow::datatypes::{DataType, Schema};
 use std::sync::Arc;
 
 impl SqlSession {
@@ -65,6 +66,18 @@ impl SqlSession {
         let context = self.context(txn, bound, vec![]);
         self.settings = own;
         context
+    }
+}
+
+/// Lets a view's columns hold all digits of its query's averages and quotients: else it would depend on the rows whether a refresh succeeds.
+pub(super) fn keep_digits(columns: &mut [NewColumn], computed: &Schema) {
+    for (column, field) in columns.iter_mut().zip(computed.fields()) {
+        if let (DataType::Decimal128(precision, held), DataType::Decimal128(_, scale)) =
+            (column.ty.arrow(), field.data_type())
+            && *scale > held
+        {
+            column.ty = SqlType::Numeric(Some((precision, *scale)));
+        }
     }
 }
 

@@ -361,12 +361,11 @@ impl SqlSession {
     /// Commits what is open. False: it had failed and was rolled back.
     async fn commit(&mut self) -> Result<bool> {
         if let Some(txn) = self.current.txn().filter(|_| !self.current.is_failed())
-            && let Some((topic, events)) = txn.take_outgoing()
+            && let Some(outgoing) = crate::broker::Outgoing::of(&**txn)
         {
-            let sent = Box::pin(self.engine.outside.send(&**txn, &topic, events)).await;
             // It has written nothing else, and so needs no commit, which could still fail.
             self.current.rollback();
-            return sent.map(|()| true);
+            return Box::pin(self.engine.outside.send(outgoing?)).await.map(|()| true);
         }
         let has_events = self.current.txn().is_some_and(|txn| txn.has_events());
         let committed = self.current.commit().await;

@@ -49,7 +49,7 @@ pub(crate) fn occurs(state: &SessionState, catalog: &Catalog, ast: &Ast) -> Resu
     };
     if finder.found > usize::from(first.is_some_and(|query| !to_settle(state, catalog, query).is_empty())) {
         return Err(Error::unsupported(
-            "a query of WITH in a subquery that calls a volatile function and is read more than once",
+            "a query of WITH in a subquery that calls a volatile function and is read more than once is not supported",
         )
         .hint("Put the WITH in front of the whole statement."));
     }

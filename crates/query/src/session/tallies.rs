@@ -219,10 +219,13 @@ fn text(statement: &Statement, sql: &str) -> String {
     let Statement::Sql(ast) = statement else { return String::new() };
     if sql.len() > MAX_TEXT {
         // Rows by the thousand, mostly. What stands before the first constant tells enough.
-        let end = sql
-            .find(['\'', '$'])
-            .unwrap_or(sql.len())
-            .min(sql.to_ascii_lowercase().find("values").unwrap_or(sql.len()));
+        let is_number = |pair: &[u8]| pair[1].is_ascii_digit() && !pair[0].is_ascii_alphanumeric() && pair[0] != b'_';
+        let firsts = [
+            sql.find(['\'', '$']),
+            sql.to_ascii_lowercase().find("values"),
+            sql.as_bytes().windows(2).position(is_number),
+        ];
+        let end = firsts.into_iter().flatten().min().unwrap_or(sql.len());
         let end = (0..=end.min(MAX_TEXT)).rev().find(|at| sql.is_char_boundary(*at)).unwrap_or_default();
         return format!("{}…", &sql[..end]);
     }
@@ -260,6 +263,7 @@ mod tests {
         assert_eq!(of("INSERT INTO t VALUES (1, 'x', NULL)"), "INSERT INTO t VALUES ($1, $2, NULL)");
         let rows = vec!["(1, 'secret')"; 5000].join(", ");
         assert_eq!(of(&format!("INSERT INTO t (a, b) VALUES {rows}")), "INSERT INTO t (a, b) …");
+        assert_eq!(of(&format!("DELETE FROM t2 WHERE a = 4111{}", " ".repeat(MAX_TEXT))), "DELETE FROM t2 WHERE a =…");
     }
 
     #[test]

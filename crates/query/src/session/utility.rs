@@ -146,7 +146,10 @@ impl SqlSession {
         let plan = context::plan(&cx.state, crate::session::sql::parse_one(&query.to_string())?).await?;
         // As the columns of a result: the branches of a UNION agree on their types only then.
         let plan = cx.engine.optimize(&cx.state, &plan)?;
-        let columns = ddl::columns_from_schema(plan.schema().as_arrow(), &create.column_names)?;
+        let mut columns = ddl::columns_from_schema(plan.schema().as_arrow(), &create.column_names)?;
+        if create.kind == TableKind::Materialized {
+            super::materialized::keep_digits(&mut columns, plan.schema().as_arrow());
+        }
         let catalog = cx.txn.catalog();
         let binder = ddl::Binder { catalog: &catalog, state: &cx.state };
         let definition = binder.create_table(create, Some(columns))?;

@@ -79,10 +79,10 @@ impl Load {
     }
 
     /// Moves what is in memory to files in a directory.
-    pub(crate) fn spill(&mut self, dir: &Path, with_filters: bool) -> io::Result<()> {
+    pub(crate) fn spill(&mut self, dir: &Path) -> io::Result<()> {
         for layer in &mut self.layers {
             if let Layer::Memory(map) = layer {
-                let spill = Spill::write(map, dir, with_filters)?;
+                let spill = Spill::write(map, dir)?;
                 let bytes = spill.bytes();
                 self.buffered -= map.bytes();
                 self.indexed += bytes;

@@ -164,6 +164,7 @@ impl LockTable {
             holder: Holder { id: self.counter.fetch_add(1, Ordering::Relaxed), epoch },
             held: Arc::default(),
             run_bytes: AtomicUsize::new(0),
+            asked: Mutex::default(),
             escalated: AtomicBool::new(false),
             sealed: AtomicBool::new(false),
         }
@@ -264,6 +265,8 @@ pub(crate) struct LockOwner {
     run_bytes: AtomicUsize,
     /// Further locks are kept as ranges.
     escalated: AtomicBool,
+    /// By numbering, how many locks it has asked for since then.
+    asked: Mutex<HashMap<u64, usize>>,
     /// It gets no more locks: those that it has are on record.
     sealed: AtomicBool,
 }
@@ -296,7 +299,7 @@ impl LockOwner {
     /// # Errors
     /// `LockTimeout`, `Deadlock`: the locks held before stay. `CoordinatorChanged`: they do not. `NoActiveTransaction` once sealed.
     pub(crate) async fn lock(&self, space: u64, key: &[u8], mode: LockMode, wait: LockWait) -> Result<bool> {
-        if self.escalated.load(Ordering::Relaxed) && self.lock_in_range(space, key, mode)? {
+        if self.uses_range(space, 1) && self.lock_in_range(space, key, mode)? {
             return Ok(true);
         }
         loop {
@@ -311,6 +314,13 @@ impl LockOwner {
                 self.wait(granted, guard, wait).await?;
             }
         }
+    }
+
+    /// Whether so many more locks of a numbering are kept as a range. A few rows of another table are not worth keeping others from all between them.
+    fn uses_range(&self, space: u64, keys: usize) -> bool {
+        const FEW: usize = 1000;
+        self.escalated.load(Ordering::Relaxed)
+            && *self.asked.lock().entry(space).and_modify(|asked| *asked += keys).or_insert(keys) > FEW
     }
 
     /// Takes a lock by extending a range, if nobody else has to do with the key.
@@ -413,7 +423,7 @@ impl LockOwner {
             let is_covered = |key: &&[u8]| ranges.obstacle(self.holder, space, key, LockMode::Exclusive).is_some();
             contended.extend(keys.iter().copied().filter(is_covered));
             let mut free = keys.iter().filter(|key| contended.is_empty() || !contended.contains(*key));
-            if self.escalated.load(Ordering::Relaxed) {
+            if self.uses_range(space, keys.len()) {
                 for key in [free.next(), free.next_back()].into_iter().flatten() {
                     ranges.extend(self.holder, space, key, LockMode::Exclusive);
                 }

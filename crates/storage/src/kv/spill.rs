@@ -31,22 +31,21 @@ struct Block {
 pub(crate) struct Spill {
     file: File,
     blocks: Vec<Block>,
-    /// Empty: there was no memory for one.
     filter: Vec<u64>,
 }
 
 /// A key's word in a filter of so many, and its bits there.
-fn filter_bits(key: &[u8], words: usize) -> Option<(usize, u64)> {
+fn filter_bits(key: &[u8], words: usize) -> (usize, u64) {
     let hash = xxh3_64(key);
     let bits = (0..5).fold(0, |bits, nth| bits | 1 << (hash >> (6 * nth) & 63));
-    Some((((hash >> 32) as usize).checked_rem(words)?, bits))
+    ((hash >> 32) as usize % words, bits)
 }
 
 impl Spill {
     /// Writes a map into a file in this directory.
-    pub(crate) fn write(map: &SortedMap, dir: &Path, with_filter: bool) -> io::Result<Spill> {
+    pub(crate) fn write(map: &SortedMap, dir: &Path) -> io::Result<Spill> {
         let mut file = BufWriter::with_capacity(64 * BLOCK, tempfile::tempfile_in(dir)?);
-        let mut filter = vec![0; if with_filter { map.len().div_ceil(KEYS_PER_WORD) } else { 0 }];
+        let mut filter = vec![0; map.len() / KEYS_PER_WORD + 1];
         let (mut blocks, mut bytes, mut offset) = (Vec::new(), Vec::new(), 0);
         let mut entries = map.iter().peekable();
         while let Some(&(first, _)) = entries.peek() {
@@ -58,9 +57,8 @@ impl Spill {
                 bytes.extend_from_slice(&(payload.len() as u32).to_le_bytes());
                 bytes.extend_from_slice(key);
                 bytes.extend_from_slice(payload);
-                if let Some((word, bits)) = filter_bits(key, filter.len()) {
-                    filter[word] |= bits;
-                }
+                let (word, bits) = filter_bits(key, filter.len());
+                filter[word] |= bits;
                 last = key;
             }
             file.write_all(&bytes)?;
@@ -90,7 +88,8 @@ impl Spill {
 
     /// The payload of a key.
     pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
-        if filter_bits(key, self.filter.len()).is_some_and(|(word, bits)| self.filter[word] & bits != bits) {
+        let (word, bits) = filter_bits(key, self.filter.len());
+        if self.filter[word] & bits != bits {
             return Ok(None);
         }
         let Some(block) = self.blocks(Bound::Included(key), Bound::Included(key)).next() else { return Ok(None) };

@@ -4,7 +4,7 @@
 //! savepoint exists, so transactions without one pay nothing for it.
 //!
 //! Once a transaction has written an eighth of the memory that it may take, its new keys go to a [`Load`]. That is spilled whenever it has a
-//! quarter, and its filters get another eighth. Changes of committed keys stay in memory: they have to be committed by one batch.
+//! quarter. Changes of committed keys stay in memory: they have to be committed by one batch.
 
 use super::error::io_error;
 use super::load::Load;
@@ -180,8 +180,7 @@ impl WriteSet {
         if fs4::available_space(&shared.dir).is_ok_and(|free| free < needed) {
             return Err(failed(std::io::ErrorKind::StorageFull.into()));
         }
-        let with_filters = self.sum(|part| part.load.indexed()) < shared.options.transaction_bytes / 8;
-        self.parts.iter_mut().try_for_each(|part| part.load.spill(&shared.dir, with_filters)).map_err(failed)
+        self.parts.iter_mut().try_for_each(|part| part.load.spill(&shared.dir)).map_err(failed)
     }
 
     /// Counts a change of a fragment's size.

@@ -101,6 +101,11 @@ async fn escalated_locks_keep_others_out_and_take_nothing_from_them() -> TestRes
     assert!(!loader.lock(1, &theirs, Shared, LockWait::Never).await?);
     assert!(!loader.lock_run(1, &[&theirs], LockWait::Never).await?);
 
+    assert!(loader.lock(3, b"a", Exclusive, WAIT).await? && loader.lock(3, b"z", Exclusive, WAIT).await?);
+    assert!(other.lock(3, b"between", Exclusive, LockWait::Never).await?);
+    for n in 0..2000 {
+        assert!(loader.lock(2, &key(n), Shared, WAIT).await?);
+    }
     assert!(loader.lock(2, b"parent", Shared, WAIT).await?);
     assert!(other.lock(2, b"parent", Shared, LockWait::Never).await?);
     assert!(!other.lock(2, b"parent", Exclusive, LockWait::Never).await?);

@@ -7,7 +7,7 @@ SELECT uid, name, region FROM users WHERE uid = 'u42';
 -- Science articles, from whichever copy is nearer; technology has one
 SELECT category, count(*) AS articles, min(title) AS first_title FROM articles GROUP BY category ORDER BY category;
 
--- Two sites: science articles by language
+-- One of two copies: science articles by language
 SELECT aid, title, language FROM articles WHERE category = 'science' ORDER BY aid LIMIT 5;
 
 -- A join of three tables: who read what

@@ -86,8 +86,25 @@ impl Catalog {
         Ok(())
     }
 
+    pub(super) fn replace_table(&mut self, name: &str, from: &str) -> Result<()> {
+        let (new, old) = (self.table_named(name)?.id, self.table_named(from)?.id);
+        self.take_sequences(name, from)?;
+        // Views name the table in their text, which holds again in the end. Until then they would forbid both steps.
+        let readers: Vec<_> = self.views.values().filter(|view| view.depends_on.contains(&old)).cloned().collect();
+        self.views.retain(|_, view| !view.depends_on.contains(&old));
+        self.drop_table(from, false)?;
+        self.alter_table(name, &TableChange::Rename(from.to_owned()))?;
+        for view in readers {
+            let mut view = (*view).clone();
+            view.depends_on.retain(|id| *id != old);
+            view.depends_on.push(new);
+            self.views.insert(view.id, Arc::new(view));
+        }
+        Ok(())
+    }
+
     /// A table that is made anew takes over the sequences of the old one, by the names of their columns.
-    pub(super) fn take_sequences(&mut self, name: &str, from: &str) -> Result<()> {
+    fn take_sequences(&mut self, name: &str, from: &str) -> Result<()> {
         let (mut table, from) = ((*self.table_named(name)?).clone(), self.table_named(from)?);
         let owned = self.sequences.values().filter(|s| s.owned_by.is_some_and(|(owner, _)| owner == from.id));
         for sequence in owned.cloned().collect::<Vec<_>>() {

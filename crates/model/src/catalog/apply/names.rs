@@ -54,8 +54,8 @@ fn cut(text: &str, bytes: usize) -> &str {
     &text[..text.floor_char_boundary(bytes)]
 }
 
-/// The first name of that pattern that is not taken: without a number, then with 1, 2 …
-pub(super) fn choose(first: &str, second: &str, label: &str, taken: impl Fn(&str) -> bool) -> String {
+/// The first name `<first>_<second>_<label>` that is not taken, cut to the length of an identifier: without a number, then with 1, 2 …
+pub fn choose(first: &str, second: &str, label: &str, taken: impl Fn(&str) -> bool) -> String {
     let mut name = compose(first, second, label);
     let mut number = 0u32;
     while taken(&name) {

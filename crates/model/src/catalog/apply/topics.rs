@@ -30,6 +30,14 @@ impl Catalog {
         Ok(())
     }
 
+    pub(super) fn set_unknown_fields(&mut self, topic: &str, ignored: bool) -> Result<()> {
+        let id = self.topic_named(topic)?.id;
+        if let Some(at) = &mut self.topics.entry(id).or_default().broker {
+            at.ignores_unknown_fields = ignored;
+        }
+        Ok(())
+    }
+
     /// Refuses what a command has made of topics at brokers that only a table with rows can have.
     pub(super) fn check_topics_at_brokers(&self, before: &Catalog) -> Result<()> {
         for (table, at) in self.topics.iter().filter_map(|(id, topic)| self.tables.get(id).zip(topic.broker.as_ref())) {
@@ -40,6 +48,8 @@ impl Catalog {
                 "be without a column of its partition key"
             } else if before.tables.get(&table.id).is_some_and(|old| first(old) != first(table)) {
                 "be emptied"
+            } else if before.tables.get(&table.id).is_some_and(|old| !still_reads(old, table, at)) {
+                "change so that its records would not fit any more"
             } else if self.service(&at.site).is_none() {
                 "be without its site"
             } else {
@@ -149,4 +159,14 @@ impl Catalog {
         }
         consumers.iter().try_for_each(|consumer| self.remove_consumer(consumer, true))
     }
+}
+
+/// Whether records that fit one definition of a topic fit the next, and say the same.
+fn still_reads(old: &Table, new: &Table, at: &BrokerTopic) -> bool {
+    let stays = old.columns.iter().all(|column| match new.position(column.id) {
+        Some(position) => new.columns[position].name == column.name,
+        None => at.ignores_unknown_fields,
+    });
+    let mut added = new.columns.iter().filter(|column| old.position(column.id).is_none());
+    stays && added.all(|column| !column.not_null && column.missing.is_null())
 }

@@ -7,7 +7,7 @@ use crate::jobs::offsets;
 use crate::pg::functions::definitions::quote_ident;
 use crate::pg::uuids;
 use crate::rows;
-use atoll_model::{Catalog, Consumer, ConsumerDefinition, EVENT_ID, RelationId, Row, SqlType, Table, Value};
+use atoll_model::{Catalog, Consumer, ConsumerDefinition, EVENT_ID, RelationId, Row, SqlType, Value};
 use atoll_ports::cluster::{Cluster, FragmentRef};
 use atoll_ports::site::{BranchOptions, KeyRange, ScanRequest};
 use futures::{FutureExt as _, TryStreamExt as _};
@@ -69,24 +69,19 @@ pub(super) fn tables() -> Vec<Definition> {
 }
 
 async fn row(asking: &Asking, catalog: &Catalog, consumer: &Consumer) -> Row {
-    let count = |table: RelationId| {
-        let fragments = catalog.tables.get(&table).into_iter().flat_map(|table| {
-            table.fragments.iter().map(move |fragment| asking.cluster.statistics(table, fragment.id).rows)
-        });
-        rows::number(fragments.sum())
-    };
-    let (waiting, lag) = match catalog.tables.get(&consumer.waiting) {
-        Some(waiting) if catalog.at_broker(consumer.topic).is_none() => {
-            match first_of(&asking.cluster, waiting).await {
-                Some(id) => (count(consumer.waiting), uuids::time_of(&id).map(clock::seconds_since)),
-                None => (Value::Int8(0), Some(0.0)),
-            }
-        }
-        _ => match backlog(&asking.cluster, consumer).await {
+    let cluster = &asking.cluster;
+    let (waiting, lag) = match catalog.at_broker(consumer.topic) {
+        None => match events_of(cluster, catalog, consumer.waiting).await {
+            Some((count, Some(first))) => (rows::number(count), uuids::time_of(&first).map(clock::seconds_since)),
+            Some((_, None)) => (Value::Int8(0), Some(0.0)),
+            None => (Value::Null, None),
+        },
+        Some(_) => match backlog(cluster, consumer).await {
             Some((waiting, since)) => (rows::number(waiting), Some(since.map_or(0.0, clock::seconds_since))),
             None => (Value::Null, None),
         },
     };
+    let rejected = events_of(cluster, catalog, consumer.rejected).await;
     let definition = &consumer.definition;
     vec![
         o(consumer.id.0),
@@ -95,7 +90,7 @@ async fn row(asking: &Asking, catalog: &Catalog, consumer: &Consumer) -> Row {
         t(catalog.owner_of(consumer.waiting)),
         waiting,
         lag.map_or(Value::Null, Value::Float8),
-        count(consumer.rejected),
+        rejected.map_or(Value::Null, |(count, _)| rows::number(count)),
         maybe(asking.session.as_ref().and_then(|session| session.trouble_of(consumer.waiting))),
         t(shown(definition)),
     ]
@@ -109,23 +104,30 @@ async fn backlog(cluster: &Arc<dyn Cluster>, consumer: &Consumer) -> Option<(u64
     Some(offsets::backlog(&positions))
 }
 
-/// The least key of a table of events; `None`, too, when a site does not answer.
-async fn first_of(cluster: &Arc<dyn Cluster>, table: &Arc<Table>) -> Option<String> {
+/// So many events of a fragment are counted. More are estimated, which is far off right after a crash.
+const COUNTED: u16 = 1000;
+
+/// How many events a table has, and their least key; `None`: a site does not answer.
+async fn events_of(cluster: &Arc<dyn Cluster>, catalog: &Catalog, table: RelationId) -> Option<(u64, Option<String>)> {
+    let table = catalog.tables.get(&table)?;
     let txn = cluster.begin(BranchOptions { read_only: true, ..BranchOptions::default() });
     txn.begin_statement().await.ok()?;
     let mut first: Option<String> = None;
-    for at in 0..table.fragments.len() {
+    let mut count = 0;
+    for (at, fragment) in table.fragments.iter().enumerate() {
         let request = ScanRequest {
             columns: vec![table.position_of(EVENT_ID)?],
             index: None,
             range: KeyRange::ALL,
             reverse: false,
-            limit: Some(1),
-            batch_size: 1,
+            limit: Some(COUNTED.into()),
+            batch_size: COUNTED.into(),
         };
+        let mut seen = 0;
         let (_, mut rows) = txn.scan(&FragmentRef { table: table.clone(), at }, request).ok()?;
         while let Some(batch) = rows.try_next().await.ok()? {
-            for row in rows::from_batch(&batch, &[SqlType::Uuid]).ok()? {
+            seen += batch.num_rows() as u64;
+            for row in rows::from_batch(&batch.slice(0, batch.num_rows().min(1)), &[SqlType::Uuid]).ok()? {
                 if let Some(Value::Text(id)) = row.into_iter().next()
                     && first.as_ref().is_none_or(|first| id < *first)
                 {
@@ -133,8 +135,9 @@ async fn first_of(cluster: &Arc<dyn Cluster>, table: &Arc<Table>) -> Option<Stri
                 }
             }
         }
+        count += if seen < u64::from(COUNTED) { seen } else { seen.max(cluster.statistics(table, fragment.id).rows) };
     }
-    first
+    Some((count, first))
 }
 
 /// The statement that makes a consumer.

@@ -9,6 +9,7 @@ mod bytes;
 mod choices;
 mod datetime;
 pub mod definitions;
+mod extremes;
 mod format;
 mod hash;
 mod inet;
@@ -36,6 +37,7 @@ pub use session::{SessionAccess, SessionHooks, expression_asks_session, plan_ask
 pub(crate) use advisory::{AdvisoryCall, AdvisoryScope};
 pub(crate) use aggregates::SUM_FUNCTION;
 pub(crate) use choices::plain;
+pub(crate) use extremes::{MAX, MIN};
 pub(crate) use numeric::from_float;
 pub(crate) use operators::{alike, call, order_key};
 pub(crate) use scalar::{array_of, to_arrow, values};
@@ -76,6 +78,8 @@ pub fn register(state: &mut SessionState, catalog: &Arc<Catalog>, who: &Identity
     for function in advisory::functions() {
         state.register_udf(Arc::new(function))?;
     }
+    state.register_udaf(MIN.clone())?;
+    state.register_udaf(MAX.clone())?;
     for function in aggregates::functions() {
         state.register_udaf(Arc::new(function))?;
     }

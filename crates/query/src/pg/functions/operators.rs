@@ -236,7 +236,8 @@ fn typed(
         if known && a != b {
             return Err(undefined(&l, &op.to_string(), &r));
         }
-        return match order_key(&l).or_else(|| order_key(&r)) {
+        let of_items = matches!(&l, SqlType::Array(item) if **item == SqlType::Jsonb).then_some("atoll_jsonb_keys");
+        return match order_key(&l).or_else(|| order_key(&r)).or(of_items) {
             Some(key) if a == b => original(call(key, vec![left]), op, call(key, vec![right])),
             _ => original(left, op, right),
         };

@@ -24,7 +24,7 @@ use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::{Column, JoinType, Result, TableReference};
 use datafusion::datasource::provider_as_source;
 use datafusion::functions::expr_fn::coalesce;
-use datafusion::functions_aggregate::{bool_and_or, count, min_max};
+use datafusion::functions_aggregate::{bool_and_or, count};
 use datafusion::functions_window::expr_fn::{dense_rank, rank, row_number};
 use datafusion::logical_expr::expr::{AggregateFunction, Sort as SortExpr, WindowFunction as WindowCall};
 use datafusion::logical_expr::{
@@ -232,8 +232,8 @@ fn aggregate(function: Aggregate) -> Arc<AggregateUDF> {
     match function {
         Aggregate::Count => count::count_udaf(),
         Aggregate::Sum => SUM_FUNCTION.clone(),
-        Aggregate::Min => min_max::min_udaf(),
-        Aggregate::Max => min_max::max_udaf(),
+        Aggregate::Min => crate::pg::functions::MIN.clone(),
+        Aggregate::Max => crate::pg::functions::MAX.clone(),
         Aggregate::Every => bool_and_or::bool_and_udaf(),
         Aggregate::Any => bool_and_or::bool_or_udaf(),
     }

@@ -170,6 +170,9 @@ impl Scope<'_> {
     fn case(&self, case: &Case, whole: &Expr) -> Result<SiteExpr, Reason> {
         let ty = self.ty(whole)?;
         let of_type = |value: SiteExpr| {
+            if crate::pg::origins::is_keyed_text(&value.ty()) {
+                return Err(format!("CASE of {}", value.ty()));
+            }
             if value.ty().arrow() == ty.arrow() { Ok(value) } else { Err("CASE of several types".to_owned()) }
         };
         let operand = case.expr.as_deref().map(|e| self.expr(e)).transpose()?;

@@ -6,10 +6,11 @@
 use super::average::average;
 use super::block::Block;
 use super::expr::{function, unaliased};
+use crate::pg::functions::{MAX, MIN};
 use atoll_ports::query;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, Result, ScalarValue};
-use datafusion::functions_aggregate::expr_fn::{bool_and, bool_or, count, max, min, sum};
+use datafusion::functions_aggregate::expr_fn::{bool_and, bool_or, count, sum};
 use datafusion::logical_expr::expr::AggregateFunction;
 use datafusion::logical_expr::{
     Aggregate, Case, Distinct, Expr, ExprSchemable, Filter, Limit, LogicalPlan, Projection, Sort, SubqueryAlias, Union,
@@ -170,8 +171,8 @@ impl Parts {
             }
             (_, Some(query::Aggregate::Count)) => (sum, counted),
             (_, Some(query::Aggregate::Sum)) => (sum, only),
-            (_, Some(query::Aggregate::Min)) => (min, only),
-            (_, Some(query::Aggregate::Max)) => (max, only),
+            (_, Some(query::Aggregate::Min)) => (|value| MIN.call(vec![value]), only),
+            (_, Some(query::Aggregate::Max)) => (|value| MAX.call(vec![value]), only),
             (_, Some(query::Aggregate::Every)) => (bool_and, only),
             (_, Some(query::Aggregate::Any)) => (bool_or, only),
             (_, None) => return None,

@@ -4,7 +4,7 @@
 //! read twenty rows. A small plan has the same expressions and aggregate functions between plain operators over one batch. It chooses
 //! fragments, access paths and the order of its joins while it runs.
 //!
-//! Invariant: a run gives the query's answer or gives up, and changes nothing. It gives up beyond [`ROWS`] or [`BYTES`], and at any error of an
+//! Invariant: a run gives the query's answer or gives up, and changes nothing. It gives up beyond [`ROWS`], [`BYTES`] or [`TIME`], and at any error of an
 //! expression; then the query runs the general way, in the same snapshot.
 
 mod compile;
@@ -32,6 +32,9 @@ const ROWS: usize = 4096;
 
 /// Bytes of them.
 const BYTES: usize = 4 << 20;
+
+/// How long it may take: only the general way looks whether it is cancelled.
+const TIME: Duration = Duration::from_millis(100);
 
 /// Runs that go the general way after one has given up.
 const REST: u32 = 16;
@@ -80,12 +83,13 @@ struct Run<'a> {
     rows_left: usize,
     bytes_left: usize,
     fragments: usize,
+    began: Instant,
 }
 
 impl Run<'_> {
     fn spend(&mut self, rows: usize, bytes: usize) -> Step<()> {
         let left = self.rows_left.checked_sub(rows).zip(self.bytes_left.checked_sub(bytes));
-        (self.rows_left, self.bytes_left) = left.ok_or(Stop::GaveUp)?;
+        (self.rows_left, self.bytes_left) = left.filter(|_| self.began.elapsed() < TIME).ok_or(Stop::GaveUp)?;
         Ok(())
     }
 }
@@ -127,7 +131,7 @@ impl SmallPlan {
         }
         let began = Instant::now();
         let arguments = Arguments { values, props: &self.props };
-        let mut run = Run { txn, cluster, arguments, rows_left: ROWS, bytes_left: BYTES, fragments: 0 };
+        let mut run = Run { txn, cluster, arguments, rows_left: ROWS, bytes_left: BYTES, fragments: 0, began };
         let answer = self.answer(&mut run).await;
         crate::metrics::small_plan(answer.is_ok());
         match answer {
@@ -154,6 +158,7 @@ impl SmallPlan {
                 _ => return Err(Stop::GaveUp),
             });
         }
-        Ok(self.root.run(run, Wanted::default()).await?.batch)
+        let rows = self.root.run(run, Wanted::default()).await?;
+        run.spend(0, 0).map(|()| rows.batch)
     }
 }

@@ -112,6 +112,8 @@ impl Node {
                 Operator::Project(input, formulas) => {
                     let rows = input.run(run, wanted.of_input(|at| formulas[at].column())).await?;
                     let columns = formula::columns(formulas, &rows.batch, &run.arguments)?;
+                    let computed = formulas.iter().zip(&columns).filter(|(formula, _)| formula.column().is_none());
+                    run.spend(0, computed.map(|(_, column)| column.get_array_memory_size()).sum())?;
                     Rows { batch: batch(&self.schema, columns, rows.batch.num_rows())?, ..rows }
                 }
                 Operator::Sort { input, by, fetch } => {

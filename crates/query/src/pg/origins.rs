@@ -1,0 +1,98 @@
+//! The types of `jsonb` and `inet` values that the planner takes for text: what `CASE`, `coalesce`, `nullif` and `unnest` give.
+//!
+//! Invariant: no plan is changed. The type is found by following a value to where it comes from, so that it is compared as what it is.
+
+use crate::expressions;
+use atoll_model::SqlType;
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{Column, DFSchema, Result};
+use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// Whether values of a type are carried as text, and compare otherwise.
+pub(crate) fn is_keyed_text(ty: &SqlType) -> bool {
+    matches!(ty, SqlType::Jsonb | SqlType::Inet)
+}
+
+/// The type of an expression, if it is one of those; `of_column` knows more of columns than `schema`.
+pub(super) fn of_expr(
+    expr: &Expr,
+    schema: &DFSchema,
+    of_column: &dyn Fn(&Column) -> Option<SqlType>,
+) -> Option<SqlType> {
+    let of = |expr: &Expr| of_expr(expr, schema, of_column);
+    let declared = || SqlType::of_field(&expr.to_field(schema).ok()?.1).filter(is_keyed_text);
+    match expr {
+        Expr::Alias(alias) => of(&alias.expr),
+        Expr::Column(column) => declared().or_else(|| of_column(column)),
+        Expr::Cast(cast) => SqlType::of_field(&cast.field).filter(is_keyed_text),
+        Expr::Case(case) => {
+            case.when_then_expr.iter().map(|(_, then)| &**then).chain(case.else_expr.as_deref()).find_map(of)
+        }
+        Expr::ScalarFunction(call) if matches!(call.name(), "coalesce" | "nullif" | "atoll_plain") => {
+            call.args.iter().find_map(of)
+        }
+        _ => declared(),
+    }
+}
+
+/// The same of a column that `node` reads.
+fn of_input(node: &LogicalPlan, column: &Column) -> Option<SqlType> {
+    node.inputs().into_iter().find_map(|input| of_output(input, input.schema().maybe_index_of_column(column)?))
+}
+
+/// The same of a column that `node` gives.
+pub(crate) fn of_output(node: &LogicalPlan, at: usize) -> Option<SqlType> {
+    let declared = SqlType::of_field(node.schema().fields().get(at)?)?;
+    if declared != SqlType::Text {
+        return Some(declared).filter(is_keyed_text);
+    }
+    let computed = |expr, input: &LogicalPlan| of_expr(expr, input.schema(), &|column| of_input(node, column));
+    match node {
+        LogicalPlan::Projection(projection) => computed(projection.expr.get(at)?, &projection.input),
+        LogicalPlan::Aggregate(aggregate) => computed(aggregate.group_expr.get(at)?, &aggregate.input),
+        LogicalPlan::SubqueryAlias(_) | LogicalPlan::Union(_) => {
+            node.inputs().into_iter().find_map(|input| of_output(input, at))
+        }
+        LogicalPlan::Unnest(unnest) => {
+            let from = *unnest.dependency_indices.get(at)?;
+            match SqlType::of_field(unnest.input.schema().fields().get(from)?)? {
+                SqlType::Array(item) => Some(*item).filter(is_keyed_text),
+                _ => of_output(&unnest.input, from),
+            }
+        }
+        _ => of_input(node, &Column::from(node.schema().qualified_field(at))),
+    }
+}
+
+/// As [`expressions::inputs`], with the types that the columns which `node` reads have lost on their way.
+///
+/// # Errors
+/// The planner's.
+pub(crate) fn inputs(node: &LogicalPlan) -> Result<DFSchema> {
+    let schema = expressions::inputs(node);
+    let mut read = HashSet::new();
+    node.apply_expressions(|expr| {
+        // What is only handed on is not compared.
+        if !matches!((node, expr), (LogicalPlan::Projection(_), Expr::Column(_))) {
+            read.extend(expr.column_refs().into_iter().filter_map(|column| schema.maybe_index_of_column(column)));
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    let lost: Vec<(usize, SqlType)> = read
+        .into_iter()
+        .filter(|at| *schema.field(*at).data_type() == DataType::Utf8 && schema.field(*at).metadata().is_empty())
+        .filter_map(|at| Some((at, of_input(node, &Column::from(schema.qualified_field(at)))?)))
+        .collect();
+    if lost.is_empty() {
+        return Ok(schema);
+    }
+    let mut fields: Vec<_> = schema.iter().map(|(relation, field)| (relation.cloned(), field.clone())).collect();
+    for (at, ty) in lost {
+        let field = &mut fields[at].1;
+        *field = Arc::new(ty.field(field.name(), field.is_nullable()));
+    }
+    DFSchema::new_with_metadata(fields, schema.metadata().clone())
+}
