@@ -83,9 +83,24 @@ impl Kafka {
         Ok(current.clone())
     }
 
+    /// Replaces a producer that has reached no broker by one that begins at the hosts of the URL: the brokers may be others now.
+    fn replace(&self, failed: &Producer, error: &Error) {
+        let mut current = self.producer.lock();
+        if error.kind() == ErrorKind::SiteUnavailable
+            && Arc::ptr_eq(&current, failed)
+            && let Ok(new) = producer(&self.config, &self.context)
+        {
+            *current = new;
+        }
+    }
+
     async fn ask<T: Send + 'static>(&self, topic: &str, question: fn(&Producer, &str) -> KafkaResult<T>) -> Result<T> {
         let (producer, context, name) = (self.producer()?, self.context.clone(), topic.to_owned());
-        let answer = blocking(move || question(&producer, &name).map_err(|error| context.explain(&name, &error))).await;
+        let asked = producer.clone();
+        let answer = blocking(move || question(&asked, &name).map_err(|error| context.explain(&name, &error))).await;
+        if let Err(error) = &answer {
+            self.replace(&producer, error);
+        }
         let mut seen = self.seen.lock();
         seen.retain(|other, at| other != topic && at.elapsed() < RECENT);
         answer.inspect(|_| _ = seen.insert(topic.to_owned(), Instant::now()))
@@ -157,6 +172,7 @@ impl Broker for Kafka {
         for some in records.chunks(IN_FLIGHT) {
             deliver(&producer, topic, some).await.map_err(|error| {
                 let cause = self.context.explain(topic, &error);
+                self.replace(&producer, &cause);
                 let is_refused = matches!(cause.kind(), ErrorKind::InsufficientPrivilege | ErrorKind::ProgramLimit);
                 if is_refused && records.len() == 1 {
                     return cause;

@@ -39,6 +39,8 @@ pub(super) fn of(site: &Site) -> Result<ClientConfig> {
     config.set("bootstrap.servers", hosts).set("client.id", "atoll").set("compression.type", "lz4");
     // A topic that is gone is an error, and no new and empty one.
     config.set("allow.auto.create.topics", "false");
+    // A client that has gone back to the first hosts by itself may never find its partitions again. One that fails is replaced instead.
+    config.set("metadata.recovery.strategy", "none");
     config.set("reconnect.backoff.max.ms", "1000").set("socket.keepalive.enable", "true");
     let mut mechanism = "PLAIN";
     for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {

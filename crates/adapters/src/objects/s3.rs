@@ -293,7 +293,7 @@ mod tests {
         let opened = S3::open(&site("http://127.0.0.1:9000/some/films/"))?;
         assert_eq!((opened.bucket.name(), opened.origin.port, opened.origin.tls.is_some()), ("films", 9000, false));
         assert_eq!(opened.bucket.base_url().as_str(), "http://127.0.0.1:9000/some/films/");
-        assert_eq!(S3::open(&site("https://example.com/films"))?.port, 443);
+        assert_eq!(S3::open(&site("https://example.com/films"))?.origin.port, 443);
         for wrong in
             ["films", "http://example.com", "ftp://example.com/films", "https://example.com/f?sslrootcert=/none"]
         {

@@ -198,6 +198,17 @@ fn a_broker_that_is_down_and_a_topic_that_is_gone_are_told() {
 }
 
 #[test]
+fn events_are_sent_again_as_soon_as_the_broker_is_back() {
+    let (kafka, _atoll, mut client) = start(4);
+    consume_numbers(&mut client);
+    for n in 1..=4 {
+        run(&mut client, &format!("INSERT INTO events VALUES ({n})"));
+        becomes(&mut client, "SELECT count(*) FROM done", &[&n.to_string()]);
+        kafka.broker_down(1).and_then(|()| kafka.broker_up(1)).expect("it is there");
+    }
+}
+
+#[test]
 fn each_record_counts_once_over_crashes_of_everything() {
     const EACH: u64 = 35_000;
     let crashes = std::env::var("ATOLL_KAFKA_CRASHES").ok().and_then(|n| n.parse().ok()).unwrap_or(6);
@@ -213,10 +224,10 @@ fn each_record_counts_once_over_crashes_of_everything() {
         "CREATE TABLE done (n bigint) PARTITION BY HASH (n) WITH (fragments = 3, sites = 'main, pg, maria')",
     );
     run(&mut client, "CREATE CONSUMER c ON events AS INSERT INTO done SELECT n FROM events");
-    let producer = producer(&kafka, ("enable.idempotence", "true"));
     let offsets = "SELECT coalesce(sum(next_offset), 0) FROM atoll.waiting_c";
     for round in 0..crashes {
         let before = rows(&mut client, offsets).remove(0);
+        let producer = producer(&kafka, ("enable.idempotence", "true"));
         send(&producer, (round * EACH..(round + 1) * EACH).map(number));
         // While it is at work.
         becomes(&mut client, &format!("SELECT ({offsets}) > {before}"), &["t"]);

@@ -7,7 +7,7 @@ use crate::jobs::offsets;
 use crate::pg::functions::definitions::quote_ident;
 use crate::pg::uuids;
 use crate::rows;
-use atoll_model::{Catalog, Consumer, ConsumerDefinition, EVENT_ID, RelationId, Row, SqlType, Value};
+use atoll_model::{Catalog, Consumer, ConsumerDefinition, EVENT_ID, RelationId, Row, Value};
 use atoll_ports::cluster::{Cluster, FragmentRef};
 use atoll_ports::site::{BranchOptions, KeyRange, ScanRequest};
 use futures::{FutureExt as _, TryStreamExt as _};
@@ -107,16 +107,17 @@ async fn backlog(cluster: &Arc<dyn Cluster>, consumer: &Consumer) -> Option<(u64
 /// So many events of a fragment are counted. More are estimated, which is far off right after a crash.
 const COUNTED: u16 = 1000;
 
-/// How many events a table has, and their least key; `None`: a site does not answer.
+/// How many events a table has, and their least id; `None`: a site does not answer.
 async fn events_of(cluster: &Arc<dyn Cluster>, catalog: &Catalog, table: RelationId) -> Option<(u64, Option<String>)> {
     let table = catalog.tables.get(&table)?;
     let txn = cluster.begin(BranchOptions { read_only: true, ..BranchOptions::default() });
     txn.begin_statement().await.ok()?;
     let mut first: Option<String> = None;
-    let mut count = 0;
+    // Records of a broker have no id.
+    let (key, mut count) = (table.position_of(EVENT_ID).unwrap_or(0), 0);
     for (at, fragment) in table.fragments.iter().enumerate() {
         let request = ScanRequest {
-            columns: vec![table.position_of(EVENT_ID)?],
+            columns: vec![key],
             index: None,
             range: KeyRange::ALL,
             reverse: false,
@@ -127,7 +128,10 @@ async fn events_of(cluster: &Arc<dyn Cluster>, catalog: &Catalog, table: Relatio
         let (_, mut rows) = txn.scan(&FragmentRef { table: table.clone(), at }, request).ok()?;
         while let Some(batch) = rows.try_next().await.ok()? {
             seen += batch.num_rows() as u64;
-            for row in rows::from_batch(&batch.slice(0, batch.num_rows().min(1)), &[SqlType::Uuid]).ok()? {
+            for row in
+                rows::from_batch(&batch.slice(0, batch.num_rows().min(1)), std::slice::from_ref(&table.columns[key].ty))
+                    .ok()?
+            {
                 if let Some(Value::Text(id)) = row.into_iter().next()
                     && first.as_ref().is_none_or(|first| id < *first)
                 {
