@@ -13,7 +13,7 @@ type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 const ROWS: u32 = 100_000;
 
 fn open(dir: &Path) -> Result<(Store, Arc<Space>)> {
-    let store = Store::open(dir, StoreOptions { transaction_bytes: 1 << 20, ..options() })?;
+    let store = Store::open(dir, StoreOptions { transaction_bytes: 2 << 20, ..options() })?;
     store.space("main").map(|space| (store, space))
 }
 
