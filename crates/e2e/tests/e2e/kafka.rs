@@ -154,9 +154,10 @@ fn bad_records_are_set_aside_and_tried_again() {
     // Behind the end, the way on is no way back.
     run(&mut client, "ALTER CONSUMER c SEEK PARTITION 0 TO 999");
     becomes(&mut client, "SELECT last_error LIKE '%PARTITION 0 TO 9' FROM atoll.consumers", &["t"]);
+    assert_eq!(refused(&mut client, "ALTER CONSUMER c SEEK PARTITION 1 TO 0").0, "42704");
+    run(&mut client, "DROP CONSUMER c");
     run(&mut client, "ALTER TOPIC events SET (unknown_fields = 'ignore'); ALTER TABLE events DROP more");
     assert_eq!(rows(&mut client, "SELECT count(n) FROM events"), ["4"]);
-    assert_eq!(refused(&mut client, "ALTER CONSUMER c SEEK PARTITION 1 TO 0").0, "42704");
 }
 
 #[test]
