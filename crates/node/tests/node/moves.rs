@@ -448,15 +448,16 @@ async fn definitions_change_while_a_fragment_moves() -> atoll_model::Result<()> 
         .ddl(CatalogCommand::AlterTable { table: "t".into(), change: TableChange::AddColumn(add) })
         .await
         .or_else(|e| if e.kind() == ErrorKind::LockTimeout { Ok(()) } else { Err(e) })?;
-    let mut served = false;
-    for _ in 0..500 {
-        served = sites_of(&world.node) == ["s3"];
-        if served {
-            break;
+    let is_served_at = async |site: &str| {
+        for _ in 0..500 {
+            if sites_of(&world.node) == [site] {
+                return true;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    assert!(served, "{:?}", known(world.node.moves()));
+        false
+    };
+    assert!(is_served_at("s3").await, "{:?}", known(world.node.moves()));
     assert_eq!(world.rows("t").await?.len(), 2000);
     // Emptied in the middle, it is moved on as it is then.
     world.node.move_fragment(MoveOrder { wait: false, ..order("t_a", "s1") }).await?;
@@ -469,6 +470,8 @@ async fn definitions_change_while_a_fragment_moves() -> atoll_model::Result<()> 
         emptied = world.ddl(truncate.clone()).await;
     }
     emptied?;
+    // The switch changes the definition: a statement that meets it gets 40001.
+    assert!(is_served_at("s1").await, "{:?}", known(world.node.moves()));
     assert!(world.rows("t").await?.is_empty());
     world.insert("t", vec![]).await?;
     Ok(())
