@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn sessions_exclude_each_other_unless_both_share() -> Result<()> {
         let locks = Advisory::default();
-        let node = |node| Incarnation { node: NodeId(node), epoch: 1 };
+        let node = |node| Incarnation { node: NodeId(node), run: 1 };
         let lock = |session, shared, number| AdvisoryLock { key: AdvisoryKey::One(7), shared, session, number };
         let all = |_| true;
         assert!(locks.take(node(1), lock(1, false, 1), all)?);

@@ -288,7 +288,7 @@ mod tests {
     const THERE: ParticipantId = ParticipantId(2);
 
     fn who(node: u16, number: u64) -> Who {
-        (Incarnation { node: NodeId(node), epoch: 1 }, number)
+        (Incarnation { node: NodeId(node), run: 1 }, number)
     }
 
     fn txn(who: Who, is: &[Owner], blocked_by: &[Owner]) -> Waits {

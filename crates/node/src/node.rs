@@ -125,7 +125,7 @@ impl Node {
             }
         };
         let me = past.me;
-        sites.begin(me.epoch);
+        sites.begin(me.run);
         let (lead, term) = match (links, follows) {
             (Some(links), None) => {
                 let (lead, term) = Lead::begin(links, me);

@@ -35,7 +35,7 @@ impl Start {
         let purges = purge::stored(&*branch)?;
         let me = match follows {
             Some(term) => term.me(),
-            None => Incarnation { node, epoch: draw_run(&*branch)? },
+            None => Incarnation { node, run: draw_run(&*branch)? },
         };
         let catalog = match stored {
             Some(catalog) => catalog,
@@ -59,6 +59,6 @@ impl Start {
         let history = History::read(&*branch)?;
         branch.commit().await?;
         let past = Past { cluster, me, decisions, history, settles: true };
-        Ok(Start { past, catalog, purges, row_ids: (i64::from(me.epoch - 1) << ROW_IDS_PER_START) + 1 })
+        Ok(Start { past, catalog, purges, row_ids: (i64::from(me.run - 1) << ROW_IDS_PER_START) + 1 })
     }
 }

@@ -56,9 +56,9 @@ impl<R> SiteQuery<R> {
     ///
     /// # Errors
     /// Those of `tell`.
-    pub fn told<S, E>(self, mut tell: impl FnMut(R) -> Result<S, E>) -> Result<SiteQuery<S>, E> {
+    pub fn map_replicas<S, E>(self, mut map: impl FnMut(R) -> Result<S, E>) -> Result<SiteQuery<S>, E> {
         let SiteQuery { sources, filter, group, having, outputs, order, offset, limit, batch_size } = self;
-        let source = |Source { replica, beside, join }| Ok(Source { replica: tell(replica)?, beside, join });
+        let source = |Source { replica, beside, join }| Ok(Source { replica: map(replica)?, beside, join });
         let sources = sources.into_iter().map(source).collect::<Result<_, E>>()?;
         Ok(SiteQuery { sources, filter, group, having, outputs, order, offset, limit, batch_size })
     }

@@ -1,6 +1,6 @@
 //! Names of distributed transactions and of their branches, as prepared transactions carry them at the sites.
 //!
-//! `atoll_<cluster>_<node>-<epoch>_<sequence>` names a transaction: the cluster in 16 hexadecimal digits; the node that
+//! `atoll_<cluster>_<node>-<run>_<sequence>` names a transaction: the cluster in 16 hexadecimal digits; the node that
 //! coordinates it, with the number of that node's start; and a number that counts up from each start. A name is used once,
 //! provided that the number of the start is durable before it is used. `_<participant>` makes it the name of a branch, a [`Gid`]:
 //! two databases of one PostgreSQL server share a name space of prepared transactions. A further `_<decider>` stands in the names
@@ -24,7 +24,8 @@ pub struct Incarnation {
     /// The node.
     pub node: NodeId,
     /// Counts the node's starts. Durable before it is used.
-    pub epoch: u32,
+    #[serde(rename = "epoch")]
+    pub run: u32,
 }
 
 /// A transaction over several participants.
@@ -84,7 +85,7 @@ pub struct Foreign;
 
 impl fmt::Display for Incarnation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.node, self.epoch)
+        write!(f, "{}-{}", self.node, self.run)
     }
 }
 
@@ -131,8 +132,8 @@ impl TransactionId {
             return Err(Foreign);
         }
         let cluster = u64::from_str_radix(parts.next().ok_or(Foreign)?, 16).map_err(|_| Foreign)?;
-        let (node, epoch) = parts.next().and_then(|part| part.split_once('-')).ok_or(Foreign)?;
-        let coordinator = Incarnation { node: NodeId(number(Some(node))?), epoch: number(Some(epoch))? };
+        let (node, run) = parts.next().and_then(|part| part.split_once('-')).ok_or(Foreign)?;
+        let coordinator = Incarnation { node: NodeId(number(Some(node))?), run: number(Some(run))? };
         Ok(TransactionId { cluster: ClusterId(cluster), coordinator, sequence: number(parts.next())? })
     }
 }
@@ -166,12 +167,12 @@ mod tests {
 
     const LARGEST: TransactionId = TransactionId {
         cluster: ClusterId(u64::MAX),
-        coordinator: Incarnation { node: NodeId(u16::MAX), epoch: u32::MAX },
+        coordinator: Incarnation { node: NodeId(u16::MAX), run: u32::MAX },
         sequence: u64::MAX,
     };
 
     fn transaction() -> TransactionId {
-        let coordinator = Incarnation { node: NodeId(3), epoch: 17 };
+        let coordinator = Incarnation { node: NodeId(3), run: 17 };
         TransactionId { cluster: ClusterId(0xc0ffee), coordinator, sequence: 42 }
     }
 

@@ -8,7 +8,7 @@
 //! * [`snapshot`]: reads over several sites that see, of each commit, everything or nothing.
 //! * [`timestamp`]: unique timestamps in real-time order, from servers without a leader.
 //! * [`membership`]: which nodes there are and which of them live: heartbeats, a phi-accrual failure detector, gossip.
-//! * [`attendance`]: which nodes run transactions together, so that each knows all others.
+//! * [`view`]: which nodes run transactions together, so that each knows all others.
 //! * [`locks`]: what one of them has to have alone, or shares with others.
 //! * [`election`]: who should do what only one may do (three policies), and who does: an epoch, a lease, a fence.
 //!
@@ -59,7 +59,6 @@
 //! (Gray, Lamport, *Consensus on Transaction Commit*, TODS 31(1), 2006), and needs nothing else here: [`recovery::Input::Died`] hands it over.
 
 mod attempt;
-pub mod attendance;
 pub mod commit;
 mod decision;
 pub mod election;
@@ -71,6 +70,7 @@ pub mod recovery;
 pub mod snapshot;
 mod time;
 pub mod timestamp;
+pub mod view;
 
 pub use decision::Decision;
 pub use gid::{Foreign, Gid, Incarnation, TransactionId};

@@ -325,7 +325,7 @@ mod tests {
     const C: Incarnation = run(3);
 
     const fn run(node: u16) -> Incarnation {
-        Incarnation { node: NodeId(node), epoch: 1 }
+        Incarnation { node: NodeId(node), run: 1 }
     }
 
     #[test]

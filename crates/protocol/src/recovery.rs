@@ -261,7 +261,7 @@ impl Recovery {
                 self.sites.values_mut().for_each(|site| site.settled = false);
             }
             Input::Died { node, through, log } => {
-                self.lost.retain(|run| run.node != node || run.epoch > through);
+                self.lost.retain(|run| run.node != node || run.run > through);
                 let dead = self.dead.entry(node).or_insert(through);
                 *dead = through.max(*dead);
                 for decision in log {
@@ -315,14 +315,14 @@ impl Recovery {
 
     /// Whether its coordinator has finished or died, so that there is a decision now, or never.
     fn is_over(&self, transaction: TransactionId, active: impl Fn(TransactionId) -> bool) -> bool {
-        let Incarnation { node, epoch } = transaction.coordinator;
+        let Incarnation { node, run } = transaction.coordinator;
         let me = self.options.me;
         if transaction.coordinator == me {
             !active(transaction)
         } else {
-            node == me.node && epoch < me.epoch
-                || epoch < self.options.since
-                || self.dead.get(&node).is_some_and(|through| epoch <= *through)
+            node == me.node && run < me.run
+                || run < self.options.since
+                || self.dead.get(&node).is_some_and(|through| run <= *through)
         }
     }
 
@@ -542,7 +542,7 @@ mod tests {
     #[test]
     fn many_branches_are_finished_some_at_a_time() {
         let (now, cluster, p) = (Time(0), ClusterId(1), ParticipantId(4));
-        let run = |epoch| Incarnation { node: NodeId(1), epoch };
+        let run = |run| Incarnation { node: NodeId(1), run };
         let (mut recovery, effects) = Recovery::begin(now, Options::new(cluster, run(2)), [p], vec![]);
         assert_eq!(effects, [Effect::List { participant: p, round: 1 }]);
 

@@ -244,7 +244,7 @@ impl<P: Process> World<P> {
         let seed = self.rng.bits();
         let Node { settings, disk, epoch, running, .. } = &mut self.nodes[at];
         *epoch += 1;
-        let run = Incarnation { node, epoch: *epoch };
+        let run = Incarnation { node, run: *epoch };
         let now = clock.read(self.now);
         let (process, effects) = P::start(Boot { now, run, settings, disk, seed });
         *running = Some(Running { process, clock, alarm: None });
@@ -356,7 +356,7 @@ impl<P: Process> World<P> {
             self.counts.lost += 1;
             self.say(format_args!("{from} -> {to} lost: {message}"));
         }
-        let from = Incarnation { node: from, epoch: self.nodes[usize::from(from.0)].epoch };
+        let from = Incarnation { node: from, run: self.nodes[usize::from(from.0)].epoch };
         for delay in delays {
             self.schedule(delay, What::Message { from, to, message: message.clone() });
         }

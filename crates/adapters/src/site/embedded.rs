@@ -216,7 +216,7 @@ impl EmbeddedBranch {
     }
 
     /// Notes a failure, after which only a rollback helps.
-    fn told(&self, outcome: Result<()>) -> Result<()> {
+    fn noting_failure(&self, outcome: Result<()>) -> Result<()> {
         if outcome.is_err() {
             self.failed.store(true, Ordering::Relaxed);
         }
@@ -320,12 +320,12 @@ impl Branch for EmbeddedBranch {
             })
             .collect();
         let outcome = codec.apply(self.with(&space, at, self.wait), &changes).await;
-        self.told(outcome)
+        self.noting_failure(outcome)
     }
 
     async fn build_index(&self, at: &Replica, index: IndexId) -> Result<()> {
         let (space, codec) = self.at(at)?;
-        self.told(codec.build_index(self.with(&space, at, self.wait), index.0))
+        self.noting_failure(codec.build_index(self.with(&space, at, self.wait), index.0))
     }
 
     async fn define(&self, _: &Replica, _: Option<&Table>) -> Result<()> {

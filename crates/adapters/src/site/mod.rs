@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `limits`, `name`, `pool` | options, messages and connections of servers |
 //! | `orders`, `predicate`, `changes`, `columns` | a table's orders, conditions on them, sorted changes, Arrow columns |
-//! | `company` | requests that are answered together |
+//! | `batcher` | requests that are answered together |
 //! | `owner` | marks by which a lost node's connections to databases are found |
 //! | `drift` | what is said of tables that are otherwise than their definition |
 //! | `select` | queries as SELECT statements |
@@ -15,10 +15,10 @@ use atoll_model::{Error, Result, Site as Definition, SiteEngine};
 use atoll_ports::site::{ParticipantId, Site};
 use std::sync::Arc;
 
+mod batcher;
 mod changes;
 mod clock;
 mod columns;
-mod company;
 mod drift;
 pub mod embedded;
 mod limits;

@@ -224,7 +224,7 @@ impl Links for Nobody {
         if self.is_over.load(Ordering::Relaxed) { Duration::ZERO } else { TENURE }
     }
 
-    fn aftermath(&self) -> Duration {
+    fn grace(&self) -> Duration {
         Duration::ZERO
     }
 

@@ -61,8 +61,8 @@ impl Links for TermLinks {
         }
     }
 
-    fn aftermath(&self) -> Duration {
-        self.here.coordination.aftermath()
+    fn grace(&self) -> Duration {
+        self.here.coordination.grace()
     }
 
     async fn outlived(&self) {
@@ -75,7 +75,7 @@ impl Links for TermLinks {
             // This process ends.
             std::future::pending::<()>().await;
         }
-        tokio::time::sleep(self.here.coordination.aftermath()).await;
+        tokio::time::sleep(self.here.coordination.grace()).await;
     }
 
     async fn caught_up(&self) -> Result<()> {
@@ -95,7 +95,7 @@ impl Links for TermLinks {
     }
 
     async fn admit_only(&self, runs: &[Incarnation], up_to: u32) -> Result<()> {
-        self.here.sites.learn(&Runs::new(up_to, runs.iter().map(|run| run.epoch)), self.epoch).await
+        self.here.sites.learn(&Runs::new(up_to, runs.iter().map(|run| run.run)), self.epoch).await
     }
 
     async fn add(&self, address: &str) -> Result<()> {

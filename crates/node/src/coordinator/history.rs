@@ -128,7 +128,7 @@ mod tests {
     use atoll_protocol::Incarnation;
 
     fn entry(sequence: u64) -> Entry {
-        let coordinator = Incarnation { node: NodeId(1), epoch: 1 };
+        let coordinator = Incarnation { node: NodeId(1), run: 1 };
         let transaction = TransactionId { cluster: ClusterId(1), coordinator, sequence };
         let (participants, ended) = (vec![], sequence as i64);
         Entry { transaction, committed: true, participants, began: None, ended, reason: None, timestamp: None }

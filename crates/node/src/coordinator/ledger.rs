@@ -118,7 +118,7 @@ mod tests {
     const C: ParticipantId = ParticipantId(3);
 
     fn id(sequence: u64) -> TransactionId {
-        let coordinator = Incarnation { node: NodeId(1), epoch: 1 };
+        let coordinator = Incarnation { node: NodeId(1), run: 1 };
         TransactionId { cluster: ClusterId(1), coordinator, sequence }
     }
 

@@ -11,7 +11,7 @@
 //! | `ledger` | which participants commits have had in common, and when: for reads that come to a participant later |
 //!
 //! Invariants: a transaction is active from before its first effect until its machine is done; a driver that panics leaves it active, so
-//! that recovery does not take it for one that never decided. The epoch is durable before a coordinator of that epoch exists. No
+//! that recovery does not take it for one that never decided. The number of a run is durable before its coordinator exists. No
 //! background task keeps the node, so a node that is dropped takes its coordinator with it.
 
 mod drive;
@@ -123,7 +123,7 @@ impl Coordinator {
             timeout: options.timeout,
             sweep: options.sweep,
             retry: options.retry,
-            since: if term.as_ref().is_none_or(|term| term.leads()) { me.epoch } else { 0 },
+            since: if term.as_ref().is_none_or(|term| term.leads()) { me.run } else { 0 },
             ..recovery::Options::new(past.cluster, me)
         };
         // Sites that are in no catalog any more have no copies that somebody could miss.
@@ -205,10 +205,10 @@ impl Coordinator {
     pub(crate) fn takes_over(self: &Arc<Self>, who: Incarnation, log: Vec<Decision>) {
         let its = |decision: &Decision| {
             let by = decision.transaction.coordinator;
-            by.node == who.node && by.epoch <= who.epoch
+            by.node == who.node && by.run <= who.run
         };
         let log = log.into_iter().filter(its).collect();
-        self.recover(recovery::Input::Died { node: who.node, through: who.epoch, log });
+        self.recover(recovery::Input::Died { node: who.node, through: who.run, log });
     }
 
     /// Whether nothing of lost coordinators is left at the participants that can be reached.

@@ -219,10 +219,10 @@ impl Coordinator {
         let until = Instant::now() + self.options.timeout;
         let mut attempt = 0;
         loop {
-            let roll = self.term.as_ref().map(|term| term.others()).unwrap_or_default();
+            let view = self.term.as_ref().map(|term| term.others()).unwrap_or_default();
             match self.open_once(&participants, &mut attempt, &take).await {
                 // Whoever has begun to take part meanwhile was not asked.
-                Ok(()) if self.term.as_ref().is_none_or(|term| term.others() == roll) => return Ok(()),
+                Ok(()) if self.term.as_ref().is_none_or(|term| term.others() == view) => return Ok(()),
                 Ok(()) => {}
                 Err(Trouble::Told(error)) => return Err(error),
                 // It answers again soon, or is out.

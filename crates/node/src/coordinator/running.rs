@@ -211,9 +211,9 @@ impl Coordinator {
             "another cluster"
         } else if by.node != self.me.node {
             "another node"
-        } else if by.epoch == self.me.epoch {
+        } else if by.run == self.me.run {
             "this run"
-        } else if by.epoch < self.me.epoch {
+        } else if by.run < self.me.run {
             "an earlier run"
         } else {
             "a later run"
@@ -240,7 +240,7 @@ impl Coordinator {
                 .hint("SELECT transaction_name FROM atoll.in_doubt")
         })?;
         let runs_elsewhere =
-            self.term.as_ref().is_some_and(|term| term.attends(id.coordinator) && id.coordinator != self.me);
+            self.term.as_ref().is_some_and(|term| term.includes(id.coordinator) && id.coordinator != self.me);
         if runs_elsewhere || self.active.lock().contains_key(&id) {
             return Err(Error::new(ErrorKind::NotInPrerequisiteState, format!("transaction {id} is being committed"))
                 .hint("Its coordinator is running, and finishes it."));

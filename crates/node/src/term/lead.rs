@@ -1,4 +1,4 @@
-//! The leading node's end: it keeps the roll of the term and the locks between its nodes, and finishes what lost nodes have left.
+//! The leading node's end: it keeps the view of the term and the locks between its nodes, and finishes what lost nodes have left.
 //!
 //! Invariants: what a node hears goes out in the order in which it was decided. The locks of a lost node are free when what it has prepared is finished
 //! wherever that is possible, so that no definition changes under it; and when all know of the catalog that it may have stored and told nobody of, so that
@@ -14,8 +14,8 @@ use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::cluster::Cluster as _;
 use atoll_ports::site::Lost;
 use atoll_ports::transport::Conversation;
-use atoll_protocol::attendance::{Attendance, Effect, Input, Options};
 use atoll_protocol::locks::{Keeper, Told};
+use atoll_protocol::view::{Effect, Input, Options, ViewManager};
 use atoll_protocol::{Incarnation, Time};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,15 +36,15 @@ pub(crate) struct Lead {
     options: Options,
     began: Instant,
     state: Mutex<State>,
-    /// The roll wants to be called at another time.
+    /// The view manager wants to be called at another time.
     changed: Notify,
-    /// Held from the drawing of a run's number until it is on the roll, so that runs enter in the order of their numbers.
+    /// Held from the drawing of a run's number until it is in the view, so that runs enter in the order of their numbers.
     entering: tokio::sync::Mutex<()>,
     node: OnceLock<Weak<Node>>,
 }
 
 struct State {
-    roll: Attendance,
+    manager: ViewManager,
     keeper: Keeper<Resource>,
     ways: BTreeMap<Incarnation, Way>,
 }
@@ -53,7 +53,7 @@ struct State {
 struct Way {
     /// Under what number it commits among the replicated values.
     writer: u64,
-    /// What it is told: a few messages for each lock and each change of the roll.
+    /// What it is told: a few messages for each lock and each change of the view.
     to: UnboundedSender<Heard>,
     is_inside: bool,
 }
@@ -64,9 +64,9 @@ impl Lead {
         let options = Options::default();
         let (to, queue) = mpsc::unbounded_channel();
         let ways = BTreeMap::from([(me, Way { writer: links.writer(), to, is_inside: true })]);
-        let aftermath = links.aftermath();
-        let keeper = if aftermath.is_zero() { Keeper::default() } else { Keeper::succeeding() };
-        let state = State { roll: Attendance::new(options, me), keeper, ways };
+        let grace = links.grace();
+        let keeper = if grace.is_zero() { Keeper::default() } else { Keeper::succeeding() };
+        let state = State { manager: ViewManager::new(options, me), keeper, ways };
         let lead = Arc::new(Lead {
             links: links.clone(),
             options,
@@ -83,7 +83,7 @@ impl Lead {
         tokio::spawn(keep(Arc::downgrade(&lead)));
         let succeeding = Arc::downgrade(&lead);
         tokio::spawn(async move {
-            tokio::time::sleep(aftermath).await;
+            tokio::time::sleep(grace).await;
             if let Some(lead) = succeeding.upgrade() {
                 lead.keep(Keeper::is_alone);
             }
@@ -114,7 +114,7 @@ impl Lead {
         }
         let (to, queue) = mpsc::unbounded_channel();
         let entering = self.entering.lock().await;
-        let who = Incarnation { node: from, epoch: node.next_run().await? };
+        let who = Incarnation { node: from, run: node.next_run().await? };
         self.state.lock().ways.insert(who, Way { writer, to, is_inside: false });
         self.step(Input::Enter(who));
         drop(entering);
@@ -133,8 +133,8 @@ impl Lead {
 
     /// A node is no member of the cluster any more.
     pub(crate) fn dismiss(self: &Arc<Self>, node: NodeId) {
-        let (_, roll) = self.state.lock().roll.roll();
-        roll.into_iter().filter(|who| who.node == node).for_each(|who| self.step(Input::Left(who)));
+        let (_, view) = self.state.lock().manager.view();
+        view.into_iter().filter(|who| who.node == node).for_each(|who| self.step(Input::Left(who)));
     }
 
     async fn serve(
@@ -171,7 +171,7 @@ impl Lead {
             Said::Alive(sign) => {
                 let lease = self.options.lease.min(self.links.tenure());
                 let state = self.state.lock();
-                if let Some(way) = state.ways.get(&who).filter(|_| state.roll.attends(who) && !lease.is_zero()) {
+                if let Some(way) = state.ways.get(&who).filter(|_| state.manager.includes(who) && !lease.is_zero()) {
                     // Whoever does not hear it is gone.
                     let _ = way.to.send(Heard::Lease(sign, lease));
                 }
@@ -200,22 +200,22 @@ impl Lead {
         let (mut later, mut has_admitted) = (vec![], false);
         {
             let mut state = self.state.lock();
-            let effects = state.roll.step(self.now(), input);
-            let (version, roll) = state.roll.roll();
+            let effects = state.manager.step(self.now(), input);
+            let (version, view) = state.manager.view();
             for effect in effects {
                 match effect {
                     Effect::Tell => {
                         for way in state.ways.values().filter(|way| way.is_inside) {
-                            let _ = way.to.send(Heard::Roll(version, roll.clone()));
+                            let _ = way.to.send(Heard::View(version, view.clone()));
                         }
                     }
                     Effect::Admit(who) => {
                         has_admitted = true;
-                        tracing::info!(node = %who.node, run = who.epoch, "a node takes part");
+                        tracing::info!(node = %who.node, run = who.run, "a node takes part");
                         if let Some(way) = state.ways.get_mut(&who) {
                             way.is_inside = true;
                             let _ = way.to.send(Heard::Admitted(who));
-                            let _ = way.to.send(Heard::Roll(version, roll.clone()));
+                            let _ = way.to.send(Heard::View(version, view.clone()));
                         }
                     }
                     Effect::Fence(who) => {
@@ -240,7 +240,7 @@ impl Lead {
         for (who, writer) in later {
             match writer {
                 Some(writer) => {
-                    tracing::info!(node = %who.node, run = who.epoch, "a node takes part no more");
+                    tracing::info!(node = %who.node, run = who.run, "a node takes part no more");
                     tokio::spawn(self.clone().fence(who, writer));
                 }
                 None => drop(tokio::spawn(self.clone().finish(who))),
@@ -266,7 +266,7 @@ impl Lead {
     /// Sees to it that nothing more is decided in a lost node's name.
     async fn fence(self: Arc<Self>, who: Incarnation, writer: u64) {
         if let Some(node) = self.node() {
-            node.sites.refuse(Lost::Run(who.epoch)).await;
+            node.sites.refuse(Lost::Run(who.run)).await;
         }
         while !self.is_over() {
             match self.links.fence(writer).await {
@@ -281,7 +281,7 @@ impl Lead {
     /// Finishes what a lost node has left prepared, and frees its locks.
     async fn finish(self: Arc<Self>, who: Incarnation) {
         if let Some(node) = self.node() {
-            node.sites.tell(Lost::Run(who.epoch), who.node).await;
+            node.sites.tell(Lost::Run(who.run), who.node).await;
         }
         while let Some(node) = self.node().filter(|node| !node.coordinator.is_over()) {
             match inherit(&node, who).await {
@@ -316,11 +316,11 @@ async fn inherit(node: &Node, who: Incarnation) -> Result<()> {
     Ok(())
 }
 
-/// Calls the roll when it wants to be called, for as long as the term lasts.
+/// Calls the view manager when it wants to be called, for as long as the term lasts.
 async fn keep(lead: Weak<Lead>) {
     loop {
         let Some(this) = lead.upgrade() else { return };
-        let at = this.state.lock().roll.wake_at();
+        let at = this.state.lock().manager.wake_at();
         let due = at.map(|at| this.began + Duration::from_millis(at.0));
         let sleeping = async {
             match due {

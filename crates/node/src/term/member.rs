@@ -82,8 +82,8 @@ impl Term {
             match wire::decode(self.links.epoch(), &message?)? {
                 Heard::Lock(told) => self.locks.hears(told),
                 Heard::Lease(sign, lease) => self.extend(sign, lease),
-                Heard::Roll(version, roll) => {
-                    self.learn(roll).await?;
+                Heard::View(version, view) => {
+                    self.learn(view).await?;
                     let _ = out.send(Said::Knows(version));
                 }
                 Heard::Admitted(_) => {}
@@ -94,18 +94,18 @@ impl Term {
 
     /// Takes note of who takes part. Of who does not any more, nothing is taken, and what it has left half done is waited for. That goes for those as well who
     /// were gone before this node came: the runs of a term enter it in their order.
-    async fn learn(&self, roll: Vec<Incarnation>) -> Result<()> {
+    async fn learn(&self, view: Vec<Incarnation>) -> Result<()> {
         let last = {
-            let mut known = self.roll.lock();
-            if known.iter().any(|who| !roll.contains(who)) {
-                // Before the roll is the new one, which nobody is asked by any more who is gone.
+            let mut known = self.view.lock();
+            if known.iter().any(|who| !view.contains(who)) {
+                // Before the view is the new one, which nobody is asked by any more who is gone.
                 self.doubt(None);
             }
-            let last = known.iter().chain(&roll).map(|who| who.epoch).max();
-            known.clone_from(&roll);
+            let last = known.iter().chain(&view).map(|who| who.run).max();
+            known.clone_from(&view);
             last.unwrap_or(0)
         };
-        self.links.admit_only(&roll, last).await
+        self.links.admit_only(&view, last).await
     }
 
     /// Shows that this node is there, for as long as that is heard. Whoever leads needs not.

@@ -5,7 +5,7 @@
 //!
 //! | what | how |
 //! |---|---|
-//! | who takes part | one node, which *leads* the term, keeps the roll (`lead`, [`atoll_protocol::attendance`]) |
+//! | who takes part | one node, which *leads* the term, keeps the view (`lead`, [`atoll_protocol::view`]) |
 //! | locks on tables, the right to change the catalog | each node keeps them until another one wants them (`locks`, [`atoll_protocol::locks`]) |
 //! | the catalog in force | whoever has changed it tells all, and gives its locks back when all have taken note |
 //! | reads over several participants | each node says whether its own commits were half done meanwhile (`coordinator/reads.rs`) |
@@ -85,7 +85,7 @@ pub trait Links: Send + Sync {
     fn tenure(&self) -> Duration;
 
     /// For how long from now on nodes may still act in earlier terms, if this one leads.
-    fn aftermath(&self) -> Duration;
+    fn grace(&self) -> Duration;
 
     /// Resolves when a later term has begun, and no node acts in this one any more.
     async fn outlived(&self);
@@ -137,7 +137,7 @@ pub(crate) struct Term {
     began: Instant,
     /// Until when this node may act, in microseconds since it began.
     until: AtomicU64,
-    roll: Mutex<Vec<Incarnation>>,
+    view: Mutex<Vec<Incarnation>>,
     locks: Locks,
     clearance: Mutex<Clearance>,
     over: watch::Sender<bool>,
@@ -170,7 +170,7 @@ impl Term {
             me,
             began: Instant::now(),
             until: AtomicU64::new(0),
-            roll: Mutex::new(vec![me]),
+            view: Mutex::new(vec![me]),
             locks,
             clearance: Mutex::default(),
             over: watch::Sender::new(false),
@@ -245,7 +245,7 @@ impl Term {
 
     /// The other nodes that take part now.
     pub(crate) fn others(&self) -> Vec<Incarnation> {
-        self.roll.lock().iter().copied().filter(|who| *who != self.me).collect()
+        self.view.lock().iter().copied().filter(|who| *who != self.me).collect()
     }
 
     /// Whether somebody has gone since, whose commits nobody can be asked about.
@@ -253,8 +253,8 @@ impl Term {
         self.clearance.lock().all_at.is_some_and(|last| last >= moment)
     }
 
-    pub(crate) fn attends(&self, who: Incarnation) -> bool {
-        self.roll.lock().contains(&who)
+    pub(crate) fn includes(&self, who: Incarnation) -> bool {
+        self.view.lock().contains(&who)
     }
 
     /// Asks a node.
@@ -295,7 +295,7 @@ impl Term {
     /// Tells all others something, and returns when each of them has taken note, or takes part no more.
     pub(crate) async fn tell_all(&self, question: &Question) {
         let tell = async |who: Incarnation| {
-            while self.attends(who) && !self.is_over() {
+            while self.includes(who) && !self.is_over() {
                 match self.ask::<()>(who.node, question).await {
                     Ok(()) => return,
                     Err(error) => tracing::debug!(node = %who.node, %error, "a node has not taken note yet"),

@@ -42,7 +42,7 @@ pub(super) enum Opening {
     Read(Vec<ParticipantId>),
 }
 
-/// What a node says to the one that keeps the roll.
+/// What a node says to the one that keeps the view.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Said {
     /// It wants a lock.
@@ -51,7 +51,7 @@ pub(super) enum Said {
     Keeps(Resource, Option<Mode>, u64),
     /// It is there. The number comes back in [`Heard::Lease`].
     Alive(u64),
-    /// It has taken note of this version of the roll.
+    /// It has taken note of this version of the view.
     Knows(u64),
     /// It has ended all that it had under way.
     Leaves,
@@ -63,7 +63,7 @@ pub(super) enum Heard {
     /// It takes part, as this run.
     Admitted(Incarnation),
     /// Who takes part, with the version of this list.
-    Roll(u64, Vec<Incarnation>),
+    View(u64, Vec<Incarnation>),
     /// About a lock.
     Lock(Told<Resource>),
     /// It may act for so long since it has said [`Said::Alive`] with this number.
@@ -195,7 +195,7 @@ mod tests {
     /// A sample of each message, in the form that its version has given it. Lines are added here, never changed: nodes that are not upgraded yet read them.
     #[test]
     fn what_was_once_said_is_said_in_the_same_way() -> Result<()> {
-        let (site, table, who) = (SiteId(3), RelationId(300), Incarnation { node: NodeId(2), epoch: 5 });
+        let (site, table, who) = (SiteId(3), RelationId(300), Incarnation { node: NodeId(2), run: 5 });
         let participants = || vec![ParticipantId(1), ParticipantId(200)];
         let (text, of_late) = ("atoll_1".to_owned(), Duration::from_millis(7));
         let advisory = AdvisoryLock { key: AdvisoryKey::Two(-1, 300), shared: true, session: 4, number: 5 };
@@ -229,7 +229,7 @@ mod tests {
             encode(9, &Said::Knows(8)),
             encode(9, &Said::Leaves),
             encode(9, &Heard::Admitted(who)),
-            encode(9, &Heard::Roll(8, vec![who])),
+            encode(9, &Heard::View(8, vec![who])),
             encode(9, &Heard::Lock(Told::Granted(Resource::Catalog, Mode::Exclusive, 8))),
             encode(9, &Heard::Lock(Told::Recalled(Resource::Catalog, None))),
             encode(9, &Heard::Lease(8, of_late)),

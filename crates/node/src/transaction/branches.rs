@@ -23,7 +23,7 @@ impl Txn {
         if !coordinator.is_alone() {
             // First, so that who is lost meanwhile is known to be.
             self.state.lock().view.begin(|| coordinator.moment());
-            self.told(site, coordinator.clear(participant).await)?;
+            self.noting_loss(site, coordinator.clear(participant).await)?;
         }
         self.branch_as_it_is(site).await
     }
@@ -31,7 +31,7 @@ impl Txn {
     /// The branch that serves a site, whatever is yet to be applied there.
     pub(super) async fn branch_as_it_is(&self, site: SiteId) -> Result<Arc<dyn Branch>> {
         let opened = self.open_branch_at(site).await;
-        self.told(site, opened)
+        self.noting_loss(site, opened)
     }
 
     async fn open_branch_at(&self, site: SiteId) -> Result<Arc<dyn Branch>> {
@@ -189,7 +189,7 @@ impl Txn {
             if batch.is_err()
                 && let Some(txn) = this.upgrade()
             {
-                txn.told(site, batch)
+                txn.noting_loss(site, batch)
             } else {
                 batch
             }
@@ -228,7 +228,7 @@ impl Txn {
     ) -> Result<Vec<LockedRow>> {
         let first = Self::first_replica(table, at)?;
         let locked = self.branch_at(first.site).await?.lock(&first, keys, mode, wait).await;
-        let mut locked = self.told(first.site, locked)?;
+        let mut locked = self.noting_loss(first.site, locked)?;
         let replicas = &table.fragments[at].replicas;
         if replicas.len() > 1 {
             let mut asked = vec![self.node.participant(first.site)?];
@@ -239,7 +239,7 @@ impl Txn {
                     let replica = Self::replica(table, at, *site)?;
                     let here = self.branch_at(*site).await?.lock(&replica, keys, mode, wait).await;
                     // Which of them the statement has read is not known here, and each knows only what changed since its own snapshot.
-                    for (row, here) in locked.iter_mut().zip(self.told(*site, here)?) {
+                    for (row, here) in locked.iter_mut().zip(self.noting_loss(*site, here)?) {
                         row.locked &= here.locked;
                         row.changed |= here.changed;
                     }

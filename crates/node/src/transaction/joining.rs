@@ -123,7 +123,7 @@ impl Txn {
     }
 
     /// An outcome of a site. If the site is down, and its copies can be set aside, that begins, and the transaction can be run again.
-    pub(super) fn told<T>(&self, site: SiteId, outcome: Result<T>) -> Result<T> {
+    pub(super) fn noting_loss<T>(&self, site: SiteId, outcome: Result<T>) -> Result<T> {
         let Err(error) = outcome else { return outcome };
         let definitions = self.definitions();
         if error.kind() != ErrorKind::SiteUnavailable || !definitions.can_set_behind(site, false) {

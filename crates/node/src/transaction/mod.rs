@@ -277,7 +277,7 @@ impl Transaction for Txn {
         let replica = self.replica_for_read(fragment)?;
         let branch = self.branch_for_read(replica.site).await?;
         self.check_serves(&fragment.table, fragment.at, replica.site)?;
-        self.told(replica.site, branch.get(&replica, key).await)
+        self.noting_loss(replica.site, branch.get(&replica, key).await)
     }
 
     async fn get_alone(&self, fragment: &FragmentRef, key: &[Value], wanted: &[usize]) -> Result<Option<Row>> {
@@ -285,7 +285,7 @@ impl Transaction for Txn {
         // The version of what is read is told of the transaction's snapshot, but for databases.
         let may_be_outside = !self.notes.load(Ordering::Relaxed) || self.node.term.is_none();
         if may_be_outside && let Some((site, replica)) = self.site_to_read(fragment)? {
-            let row = self.told(replica.site, self.read_committed(&*site, &replica, key, wanted).await)?;
+            let row = self.noting_loss(replica.site, self.read_committed(&*site, &replica, key, wanted).await)?;
             self.check_serves(&fragment.table, fragment.at, replica.site)?;
             return Ok(row);
         }

@@ -187,7 +187,7 @@ impl Txn {
     pub(super) async fn clear(&self, participant: ParticipantId) -> Result<()> {
         let cleared = self.node.coordinator.clear(participant).await;
         match self.site_of(participant) {
-            Ok(site) => self.told(site, cleared),
+            Ok(site) => self.noting_loss(site, cleared),
             Err(_) => cleared,
         }
     }

@@ -48,7 +48,7 @@ impl Txn {
         let number = if self.node.sites.get(site)?.site.engine() == SiteEngine::Embedded {
             let branch = self.branch_for_read(site).await?;
             self.check_serves(&fragment.table, fragment.at, site)?;
-            self.told(site, branch.version(&replica).await)?
+            self.noting_loss(site, branch.version(&replica).await)?
         } else if self.node.term.is_none() {
             let since = self.state.lock().since;
             self.node.changes.version(replica.fragment, since)

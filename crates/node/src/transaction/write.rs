@@ -112,7 +112,7 @@ impl Txn {
         if matches!(outcome, Ok(true)) {
             self.node.sites.get(replica.site)?.written.count_update();
         }
-        self.told(replica.site, outcome).map(Some)
+        self.noting_loss(replica.site, outcome).map(Some)
     }
 
     fn check_writes(&self, table: &Table) -> Result<()> {
@@ -318,16 +318,16 @@ impl Txn {
         for site in others {
             let replica = Self::replica(table, at, *site)?;
             self.node.sites.get(*site)?.written.count(&changes);
-            self.told(*site, self.branch_at(*site).await?.apply(&replica, changes.clone()).await)?;
+            self.noting_loss(*site, self.branch_at(*site).await?.apply(&replica, changes.clone()).await)?;
         }
         let replica = Self::replica(table, at, *last)?;
         self.node.sites.get(*last)?.written.count(&changes);
-        self.told(*last, self.branch_at(*last).await?.apply(&replica, changes).await)?;
+        self.noting_loss(*last, self.branch_at(*last).await?.apply(&replica, changes).await)?;
         if let Some(images) = images {
             let images = copies::images(table, images);
             for (site, copy) in joining {
                 let outcome = self.write_joining(table, at, (*site, copy.stale), &images).await;
-                self.told(*site, outcome)?;
+                self.noting_loss(*site, outcome)?;
             }
         }
         Ok(())

@@ -105,9 +105,9 @@ mod tests {
     fn commands() -> Batch {
         let value = Register {
             epoch: 2,
-            holder: Incarnation { node: NodeId(3), epoch: 4 },
+            holder: Incarnation { node: NodeId(3), run: 4 },
             renewal: 5,
-            proposed_by: Incarnation { node: NodeId(6), epoch: 7 },
+            proposed_by: Incarnation { node: NodeId(6), run: 7 },
         };
         let change = |key: &[u8], value: Option<&[u8]>| (key.to_vec(), value.map(|value| value.to_vec().into()));
         Batch(vec![

@@ -155,7 +155,7 @@ mod tests {
     }
 
     fn begin(state: &mut State, epoch: u64) {
-        let holder = Incarnation { node: NodeId(1), epoch: 1 };
+        let holder = Incarnation { node: NodeId(1), run: 1 };
         let value = Register { epoch, holder, renewal: 0, proposed_by: holder };
         state.apply(&Command::Propose(Proposal { expected: state.head.register, value }), |_| {});
         assert_eq!(state.head.epoch(), epoch);

@@ -175,9 +175,9 @@ impl Coordination {
     }
 
     /// For how long from now on nodes may still act whom earlier coordinators have let, than the one that this node knows.
-    pub fn aftermath(&self) -> Duration {
+    pub fn grace(&self) -> Duration {
         let (machine, now) = (self.machine.lock(), self.alarm.now());
-        machine.aftermath().since(now)
+        machine.grace().since(now)
     }
 
     /// What this node leads in this epoch has broken off. If it still coordinates in it, it does so again in a new one, where what is left of the old one is refused.

@@ -63,7 +63,7 @@ pub struct Identity {
 impl Identity {
     /// The node in this run.
     pub fn incarnation(&self) -> Incarnation {
-        Incarnation { node: self.node, epoch: self.run.number }
+        Incarnation { node: self.node, run: self.run.number }
     }
 }
 
@@ -227,7 +227,7 @@ impl Members {
         match effect {
             Effect::Send(to, message) => self.send(to, message),
             Effect::Changed(run, state) => {
-                tracing::info!(node = %run.node, run = run.epoch, %state, "a node of the cluster");
+                tracing::info!(node = %run.node, run = run.run, %state, "a node of the cluster");
                 self.changes.send_replace(());
             }
             Effect::Refuse(node, address, reason) => {

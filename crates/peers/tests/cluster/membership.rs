@@ -14,7 +14,7 @@ fn view(at: &Process, node: u16) -> Option<View> {
 
 /// Whether each of these takes a node's run for that.
 fn all_see<'a>(at: impl IntoIterator<Item = &'a Process>, who: Incarnation, state: State) -> bool {
-    at.into_iter().all(|at| view(at, who.node.0).is_some_and(|view| (view.state, view.run) == (state, who.epoch)))
+    at.into_iter().all(|at| view(at, who.node.0).is_some_and(|view| (view.state, view.run) == (state, who.run)))
 }
 
 fn all_see_all(nodes: &[Process]) -> bool {
@@ -35,7 +35,7 @@ fn nodes_find_each_other_and_notice_who_is_killed_and_who_is_back() -> TestResul
     drop(nodes.pop());
     eventually("node 3 is down", || all_see(&nodes, first, State::Down))?;
     nodes.push(Process::start(&network, 3, dir.path())?);
-    let second = Incarnation { epoch: first.epoch + 1, ..first };
+    let second = Incarnation { run: first.run + 1, ..first };
     eventually("node 3 is back, in its second run", || all_see(&nodes, second, State::Alive))?;
     eventually("its crash is known", || view(&nodes[0], 3).is_some_and(|view| view.crashes == 1))
 }
@@ -79,9 +79,7 @@ fn who_leaves_has_left_and_may_join_again() -> TestResult {
     eventually("node 2 has left", || all_see([&one], first, State::Left))?;
     drop(two);
     let two = Process::start(&network, 2, dir.path())?;
-    eventually("node 2 is back", || {
-        all_see([&one, &two], Incarnation { epoch: first.epoch + 1, ..first }, State::Alive)
-    })
+    eventually("node 2 is back", || all_see([&one, &two], Incarnation { run: first.run + 1, ..first }, State::Alive))
 }
 
 #[test]

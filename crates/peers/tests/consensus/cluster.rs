@@ -120,7 +120,7 @@ impl Cluster {
             consensus.caught_up().await?;
             let expected = *consensus.register().borrow();
             let epoch = expected.map_or(1, |register| register.epoch + 1);
-            let holder = Incarnation { node: NodeId(node), epoch: 1 };
+            let holder = Incarnation { node: NodeId(node), run: 1 };
             let value = Register { epoch, holder, renewal: 0, proposed_by: holder };
             consensus.propose(Proposal { expected, value }).await?;
             consensus.caught_up().await?;

@@ -74,7 +74,7 @@ async fn coordinate(node: &Node, id: u16) -> Result<Arc<dyn Site>> {
         node.consensus.caught_up().await?;
         let expected = *node.consensus.register().borrow();
         let epoch = expected.map_or(1, |register| register.epoch + 1);
-        let holder = Incarnation { node: NodeId(id), epoch: 1 };
+        let holder = Incarnation { node: NodeId(id), run: 1 };
         let value = Register { epoch, holder, renewal: 0, proposed_by: holder };
         node.consensus.propose(Proposal { expected, value }).await?;
         node.consensus.caught_up().await?;

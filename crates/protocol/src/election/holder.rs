@@ -218,7 +218,7 @@ pub struct Holder {
     /// Until when this node is the holder.
     lease: Option<Time>,
     /// Until when those may act whom holders of earlier epochs have let.
-    aftermath: Time,
+    grace: Time,
     /// The epoch in which its lease has run out, or what it led has broken off. It does not begin again in that one: what others were let to do in it may still be under way.
     lapsed: Option<u64>,
     renew: Time,
@@ -268,7 +268,7 @@ impl Holder {
             register,
             applied: now,
             lease: None,
-            aftermath: if register.is_some() { now + options.wait() } else { now },
+            grace: if register.is_some() { now + options.wait() } else { now },
             lapsed: None,
             renew: now,
             pending: None,
@@ -320,8 +320,8 @@ impl Holder {
 
     /// Until when nodes may still act in earlier epochs than the register's, as their holders have let them for a part of their own leases. That is over when a lease had run
     /// out before another node took over; not so if a holder has passed its duties on, has begun again, or was an earlier run of the same node.
-    pub fn aftermath(&self) -> Time {
-        self.aftermath
+    pub fn grace(&self) -> Time {
+        self.grace
     }
 
     /// The register as this node has applied it.
@@ -350,7 +350,7 @@ impl Holder {
     /// From when on another may propose itself, if this node does not hold and nothing is renewed.
     pub fn vacant_at(&self) -> Time {
         match &self.register {
-            Some(Register { holder, .. }) if holder.node != self.me.node || holder.epoch >= self.me.epoch => {
+            Some(Register { holder, .. }) if holder.node != self.me.node || holder.run >= self.me.run => {
                 self.applied + self.options.wait()
             }
             // There never was a holder; or it was an earlier run of this node.
@@ -371,7 +371,7 @@ impl Holder {
             self.stop(before, out);
             self.succession = Succession::None;
             let over = if register.has_waited_for(before) { Duration::ZERO } else { self.options.wait() };
-            self.aftermath = self.applied + over;
+            self.grace = self.applied + over;
         }
         if register.holder != self.me {
             return;

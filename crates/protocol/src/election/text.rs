@@ -56,9 +56,9 @@ impl fmt::Display for Register {
     /// `epoch 2.5 of 1-3 by 2-1`: epoch and renewal, node and run, and who proposed it, if another.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Register { epoch, holder, renewal, proposed_by } = self;
-        write!(f, "epoch {epoch}.{renewal} of {}-{}", holder.node, holder.epoch)?;
+        write!(f, "epoch {epoch}.{renewal} of {}-{}", holder.node, holder.run)?;
         if holder != proposed_by {
-            write!(f, " by {}-{}", proposed_by.node, proposed_by.epoch)?;
+            write!(f, " by {}-{}", proposed_by.node, proposed_by.run)?;
         }
         Ok(())
     }
@@ -84,8 +84,8 @@ impl fmt::Display for Effect {
                 let without: Vec<String> = without.iter().map(ToString::to_string).collect();
                 write!(f, "question {question}: nominate without {}", without.join(", "))
             }
-            Effect::CatchUp(run) => write!(f, "have {}-{} catch up", run.node, run.epoch),
-            Effect::HandOverFailed(run) => write!(f, "{}-{} did not catch up", run.node, run.epoch),
+            Effect::CatchUp(run) => write!(f, "have {}-{} catch up", run.node, run.run),
+            Effect::HandOverFailed(run) => write!(f, "{}-{} did not catch up", run.node, run.run),
         }
     }
 }

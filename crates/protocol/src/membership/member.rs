@@ -71,7 +71,7 @@ impl Member {
     }
 
     pub(super) fn run(&self) -> Incarnation {
-        Incarnation { node: self.record.node, epoch: self.record.claim.run }
+        Incarnation { node: self.record.node, run: self.record.claim.run }
     }
 
     /// It lives: the silence begins anew, and with it the doubt. A suspicion stays until it is refuted.

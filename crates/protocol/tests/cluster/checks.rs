@@ -8,14 +8,14 @@ use std::collections::BTreeSet;
 
 impl Cluster {
     pub(super) fn changed(&mut self, at: usize, run: Incarnation, state: State) {
-        self.say(format_args!("{} believes that {}-{} is {state}", id(at), run.node, run.epoch));
+        self.say(format_args!("{} believes that {}-{} is {state}", id(at), run.node, run.run));
         let whom = usize::from(run.node.0) - 1;
         let node = &self.nodes[whom];
-        let is_up = node.machine.is_some() && node.run == run.epoch;
+        let is_up = node.machine.is_some() && node.run == run.run;
         let before = self.nodes[at].believed.get(&run.node).copied();
         match state {
             State::Alive => {
-                let was_bad = before.is_some_and(|claim| claim.run == run.epoch && is_bad(claim.state()));
+                let was_bad = before.is_some_and(|claim| claim.run == run.run && is_bad(claim.state()));
                 self.counts.refuted += u64::from(was_bad);
             }
             State::Suspect | State::Down if is_up => {
@@ -30,7 +30,7 @@ impl Cluster {
             State::Left => {
                 self.counts.left += 1;
                 let has_left = self.leavers.contains(&run);
-                assert!(has_left, "{} believes that {}-{} left, which it never did", id(at), run.node, run.epoch);
+                assert!(has_left, "{} believes that {}-{} left, which it never did", id(at), run.node, run.run);
             }
         }
     }

@@ -210,7 +210,7 @@ impl Cluster {
         if node.goodbye.is_none() {
             let claim = |n: usize| machine.claim(id(n)).filter(|claim| n != at && !is_gone(claim.state()));
             let told = (0..self.nodes.len()).filter_map(|n| Some((n, claim(n)?.run))).collect();
-            self.leavers.insert(Incarnation { node: id(at), epoch: node.run });
+            self.leavers.insert(Incarnation { node: id(at), run: node.run });
             self.nodes[at].goodbye = Some(Goodbye { at: local, told });
         }
         self.say(format_args!("LEAVE {}", id(at)));
@@ -244,10 +244,10 @@ impl Cluster {
         // What slept was the run before. This one would not hear by which addresses to join.
         node.asleep = node.asleep.min(self.now);
         node.believed.clear();
-        let me = Incarnation { node: id(at), epoch: node.run };
+        let me = Incarnation { node: id(at), run: node.run };
         node.machine = Some(Membership::begin(local, options, CLUSTER, me, address(at), 0));
-        self.counts.restarts += u64::from(me.epoch > 1);
-        self.say(format_args!("START {}-{}", me.node, me.epoch));
+        self.counts.restarts += u64::from(me.run > 1);
+        self.say(format_args!("START {}-{}", me.node, me.run));
         // All know the first node, and some know others.
         let seeds = seeds.into_iter().enumerate().filter(|(seed, _)| *seed == 0 || self.rng.chance(300));
         let seeds = seeds.map(|(_, seed)| seed).collect();

@@ -21,7 +21,7 @@ impl Holders {
             let known = self.let_until.entry(epoch).or_default();
             *known = until.max(*known);
         }
-        self.check_aftermath(at);
+        self.check_grace(at);
         let Some(mine) = self.leases[at] else { return };
         let me = self.run_of(at);
         let first = *self.holders.entry(mine.epoch).or_insert(me);
@@ -34,10 +34,10 @@ impl Holders {
     }
 
     /// When a node knows that nobody acts any more whom an earlier holder has let, for a part of its lease, it is so.
-    fn check_aftermath(&self, at: usize) {
+    fn check_grace(&self, at: usize) {
         let Some(machine) = &self.nodes[at].machine else { return };
         let Some(epoch) = machine.register().map(|register| register.epoch) else { return };
-        if machine.aftermath() <= self.local(at) {
+        if machine.grace() <= self.local(at) {
             let earlier = self.let_until.range(..epoch).map(|(_, until)| *until).max();
             assert!(
                 earlier <= Some(self.now),

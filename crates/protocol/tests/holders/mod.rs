@@ -217,9 +217,9 @@ impl Holders {
         let node = &mut self.nodes[at];
         node.run += 1;
         let register = node.applied.checked_sub(1).map(|last| self.log[last]);
-        let me = Incarnation { node: id(at), epoch: node.run };
+        let me = Incarnation { node: id(at), run: node.run };
         node.machine = Some(Holder::begin(local, options, me, register));
-        self.say(format_args!("START {}-{}", me.node, me.epoch));
+        self.say(format_args!("START {}-{}", me.node, me.run));
         self.step(at, Input::Tick);
     }
 
@@ -440,7 +440,7 @@ impl Holders {
     }
 
     fn run_of(&self, at: usize) -> Incarnation {
-        Incarnation { node: id(at), epoch: self.nodes[at].run }
+        Incarnation { node: id(at), run: self.nodes[at].run }
     }
 }
 

@@ -64,18 +64,18 @@ fn error(text: &str) -> Result<Error, String> {
     Ok(Error::new(*kind, message.to_string()))
 }
 
-/// `1-3`: node and epoch.
+/// `1-3`: node and run.
 fn incarnation(word: &str) -> Result<Incarnation, String> {
-    let (node, epoch) = word.split_once('-').ok_or("node-epoch")?;
-    Ok(Incarnation { node: NodeId(parse(Some(node))?), epoch: parse(Some(epoch))? })
+    let (node, run) = word.split_once('-').ok_or("node-run")?;
+    Ok(Incarnation { node: NodeId(parse(Some(node))?), run: parse(Some(run))? })
 }
 
-/// `1-3.7`: node, epoch and sequence number, in the cluster of all scripts; or a name in full.
+/// `1-3.7`: node, run and sequence number, in the cluster of all scripts; or a name in full.
 fn transaction(word: &str) -> Result<TransactionId, String> {
     if word.starts_with("atoll") {
         return parse(Some(word));
     }
-    let (run, sequence) = word.split_once('.').ok_or("node-epoch.sequence")?;
+    let (run, sequence) = word.split_once('.').ok_or("node-run.sequence")?;
     Ok(TransactionId { cluster: CLUSTER, coordinator: incarnation(run)?, sequence: parse(Some(sequence))? })
 }
 

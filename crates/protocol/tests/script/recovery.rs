@@ -1,6 +1,6 @@
 //! Scripts about [`Recovery`].
 //!
-//! Transactions are written `node-epoch.sequence`, branches with `:participant` and, if a ledger decides, `@ledger`; names of prepared
+//! Transactions are written `node-run.sequence`, branches with `:participant` and, if a ledger decides, `@ledger`; names of prepared
 //! transactions may also stand in full, as a site would list them.
 //! `begin 1-3 at 4 5 log 1-2.7:4,5`: this run of this node, participants, decisions in the log.
 
@@ -44,7 +44,7 @@ impl super::Subject for Subject {
 
 impl Subject {
     fn begin(&mut self, words: &str) -> Result<Vec<String>, String> {
-        let (me, rest) = words.split_once(' ').ok_or("begin node-epoch at participants")?;
+        let (me, rest) = words.split_once(' ').ok_or("begin node-run at participants")?;
         let lists = sections(rest, &["at", "log"])?;
         let log = words_of(&lists, "log").iter().map(|word| decision(word)).collect::<Result<Vec<_>, _>>()?;
         let at = participants(&words_of(&lists, "at").join(" "))?;
@@ -90,7 +90,7 @@ fn input(verb: &str, rest: &str) -> Result<Input, String> {
             let log =
                 words_of(&sections(rest, &["log"])?, "log").iter().map(|w| decision(w)).collect::<Result<_, _>>()?;
             let dead = incarnation(run)?;
-            Ok(Input::Died { node: dead.node, through: dead.epoch, log })
+            Ok(Input::Died { node: dead.node, through: dead.run, log })
         }
         _ => Err("no such input".into()),
     }

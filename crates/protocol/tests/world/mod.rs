@@ -448,7 +448,7 @@ impl World {
         }
         let log: Vec<Decision> = self.sites[&home(1)].decisions().cloned().collect();
         let dead = self.run_of(1);
-        let died = recovery::Input::Died { node: dead.node, through: dead.epoch, log };
+        let died = recovery::Input::Died { node: dead.node, through: dead.run, log };
         for input in [recovery::Input::Remove(home(1)), died] {
             if let Some(node) = &mut self.nodes[0] {
                 let (me, out) = (node.me, node.hear(self.now, Event::Recovery(input)));

@@ -282,6 +282,6 @@ impl Node {
     }
 }
 
-pub(crate) fn run(node: usize, epoch: u32) -> Incarnation {
-    Incarnation { node: NodeId(u16::try_from(node).unwrap_or(u16::MAX)), epoch }
+pub(crate) fn run(node: usize, run: u32) -> Incarnation {
+    Incarnation { node: NodeId(u16::try_from(node).unwrap_or(u16::MAX)), run }
 }

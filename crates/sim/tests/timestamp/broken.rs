@@ -111,7 +111,7 @@ fn amnesiac(boot: Boot<'_, Settings>) -> (Node, Effects) {
 }
 
 fn first_run(boot: Boot<'_, Settings>) -> (Node, Effects) {
-    Node::start(Boot { run: Incarnation { epoch: 1, ..boot.run }, ..boot })
+    Node::start(Boot { run: Incarnation { run: 1, ..boot.run }, ..boot })
 }
 
 node_but!(

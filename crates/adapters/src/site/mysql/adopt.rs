@@ -52,7 +52,7 @@ pub(super) async fn check(inner: &Inner, link: &Link, layout: &Layout) -> Result
         all = of_indexes(inner, link, layout).await?;
     }
     let Some(first) = all.into_iter().next() else { return Ok(()) };
-    inner.told(Err(drift::refused(&layout.relation, &inner.site.name, &layout.table, first)))
+    inner.noting_failure(Err(drift::refused(&layout.relation, &inner.site.name, &layout.table, first)))
 }
 
 /// What the site's table is otherwise than the definition says.
@@ -67,7 +67,7 @@ pub(super) async fn drift(inner: &Arc<Inner>, layout: &Layout) -> Result<Vec<Dri
 
 /// As [`drift`], but for the indexes.
 async fn differences(inner: &Inner, link: &Link, layout: &Layout) -> Result<Vec<Drift>> {
-    let found = inner.told(columns(link, layout).await)?;
+    let found = inner.noting_failure(columns(link, layout).await)?;
     if found.is_empty() {
         return Ok(vec![drift::of_table(&layout.relation)]);
     }
@@ -132,7 +132,7 @@ async fn of_indexes(inner: &Inner, link: &Link, layout: &Layout) -> Result<Vec<D
         literal(&layout.schema),
         literal(&layout.name)
     );
-    let rows = inner.told(link.text(&sql).await)?;
+    let rows = inner.noting_failure(link.text(&sql).await)?;
     let mut found: BTreeMap<String, (bool, Vec<String>)> = BTreeMap::new();
     for row in &rows {
         // A prefix is no column.
@@ -157,13 +157,13 @@ pub(super) async fn inspect(inner: &Arc<Inner>, layout: &Layout) -> Result<()> {
         literal(&layout.schema),
         literal(&layout.name)
     );
-    let rows = inner.told(link.text(&sql).await)?;
+    let rows = inner.noting_failure(link.text(&sql).await)?;
     let plain = rows.first().is_none_or(|row| string(row, 0) == "BASE TABLE" && string(row, 1) == "InnoDB");
     let own = layout.schema == inner.site.options.schema && is_own(&layout.name);
     if own || !plain {
         let why = if plain { "Its name is one of Atoll's own tables." } else { "It is no table of the engine InnoDB." };
         let (relation, site) = (&layout.relation, &inner.site.name.0);
-        return inner.told(Err(Error::new(
+        return inner.noting_failure(Err(Error::new(
             ErrorKind::WrongObjectType,
             format!("{relation} at site \"{site}\" cannot be adopted"),
         )
@@ -186,7 +186,7 @@ pub(super) async fn misplaced(inner: &Arc<Inner>, layout: &Layout) -> Result<Bel
         layout.relation
     );
     let params = Params::of(values.iter().map(|(ty, value)| (ty, value)))?;
-    let rows = inner.told(link.query(&sql, params).await)?;
+    let rows = inner.noting_failure(link.query(&sql, params).await)?;
     let Some(row) = rows.into_iter().next() else { return Ok(Belonging::All) };
     let count = number(&row, 0);
     let wires = row.unwrap().into_iter().skip(1);
@@ -201,5 +201,5 @@ pub(super) async fn clear(inner: &Arc<Inner>, layout: &Layout) -> Result<()> {
     inner.writes(&layout.table).await?;
     let link = inner.writer().await?;
     inner.touch(layout);
-    inner.told(link.change(&format!("DELETE FROM {}", layout.relation), Params::none()).await).map(|_| ())
+    inner.noting_failure(link.change(&format!("DELETE FROM {}", layout.relation), Params::none()).await).map(|_| ())
 }

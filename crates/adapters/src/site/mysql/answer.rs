@@ -43,9 +43,9 @@ async fn open(inner: Arc<Inner>, statement: Statement) -> Result<BatchStream> {
         return count(&inner, &link, &statement).await;
     }
     if inner.locks_reads() {
-        let seen = inner.told(all(&link, &statement, "").await)?;
-        let locked = inner.told(all(&link, &statement, link.flavor.shared()).await)?;
-        inner.told(agree(&seen.numbers, &locked.numbers))?;
+        let seen = inner.noting_failure(all(&link, &statement, "").await)?;
+        let locked = inner.noting_failure(all(&link, &statement, link.flavor.shared()).await)?;
+        inner.noting_failure(agree(&seen.numbers, &locked.numbers))?;
         return Ok(stream::iter(seen.batches.into_iter().map(Ok)).boxed());
     }
     let whole = reading == Reading::AtOnce && statement.shows_rows();
@@ -74,10 +74,10 @@ async fn count(inner: &Inner, link: &Link, statement: &Statement) -> Result<Batc
         let rows = link.query(&statement.sql(false, clause)?, Params::none()).await?;
         Ok(rows.first().map_or(0, |row| usize::try_from(number(row, 0)).unwrap_or_default()))
     };
-    let rows = inner.told(number_of_rows("").await)?;
+    let rows = inner.noting_failure(number_of_rows("").await)?;
     if inner.locks_reads() {
-        let locked = inner.told(number_of_rows(link.flavor.shared()).await)?;
-        inner.told(agree(rows, locked))?;
+        let locked = inner.noting_failure(number_of_rows(link.flavor.shared()).await)?;
+        inner.noting_failure(agree(rows, locked))?;
     }
     Ok(stream::iter(columns::of_no_columns(statement.schema.clone(), rows, statement.batch_size())).boxed())
 }
@@ -309,7 +309,7 @@ impl User {
                     return Ok(Some(batch));
                 }
                 if let Some(end) = held.end.clone() {
-                    return self.inner.told(end).map(|()| None);
+                    return self.inner.noting_failure(end).map(|()| None);
                 }
             }
             self.ahead.come.notified().await;

@@ -180,12 +180,12 @@ impl Inner {
         self.state.lock().viewed = true;
         drop(turn);
         if link.kind == Kind::Reading {
-            return self.told(link.flush().await);
+            return self.noting_failure(link.flush().await);
         }
         // An XA transaction takes its snapshot with the first row that it looks for.
         self.site.ensure().await?;
         let sql = format!("SELECT 1 FROM {} LIMIT 1", self.site.system.locks);
-        self.told(link.text(&sql).await).map(|_| ())
+        self.noting_failure(link.text(&sql).await).map(|_| ())
     }
 
     fn check(&self) -> Result<()> {
@@ -283,7 +283,7 @@ impl Inner {
     }
 
     /// Notes a failure: nothing but a rollback can follow. Where the server only says that there was one before, that is told.
-    pub(super) fn told<T>(&self, outcome: Result<T>) -> Result<T> {
+    pub(super) fn noting_failure<T>(&self, outcome: Result<T>) -> Result<T> {
         outcome.map_err(|error| {
             let first = self.state.lock().failed.get_or_insert_with(|| error.clone()).clone();
             if error.kind() == ErrorKind::InFailedTransaction { first } else { error }

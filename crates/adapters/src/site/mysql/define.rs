@@ -134,8 +134,8 @@ pub(super) async fn define(inner: &Arc<Inner>, layout: &Layout, before: Option<&
     }
     inner.writes(&layout.table).await?;
     match before {
-        None => inner.told(make(inner, &link, layout).await),
-        Some(before) => inner.told(alter(inner, &link, layout, before).await),
+        None => inner.noting_failure(make(inner, &link, layout).await),
+        Some(before) => inner.noting_failure(alter(inner, &link, layout, before).await),
     }
 }
 
@@ -313,9 +313,9 @@ pub(super) async fn build_index(inner: &Arc<Inner>, layout: &Layout, index: Inde
     };
     match built.await {
         Err(e) if e.kind() == ErrorKind::UniqueViolation => {
-            inner.told(Err(clash::of_new_index(inner, layout, definition).await))
+            inner.noting_failure(Err(clash::of_new_index(inner, layout, definition).await))
         }
-        outcome => inner.told(outcome),
+        outcome => inner.noting_failure(outcome),
     }
 }
 

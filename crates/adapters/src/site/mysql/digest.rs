@@ -31,7 +31,7 @@ pub(super) async fn of_range(inner: &Arc<Inner>, layout: &Layout, range: &KeyRan
         layout.relation
     );
     let params = Params::of(values.iter().map(|(ty, value)| (ty, value)))?;
-    let rows = inner.told(link.query(&sql, params).await)?;
+    let rows = inner.noting_failure(link.query(&sql, params).await)?;
     let Some(row) = rows.first() else { return Ok(None) };
     let rows = number(row, 0);
     let most = u128::from(rows) << (4 * HASH_DIGITS);

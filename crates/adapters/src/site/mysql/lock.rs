@@ -65,8 +65,8 @@ pub(super) async fn lock(
     let mut found = Vec::with_capacity(keys.len());
     for keys in keys.chunks(layout.keys_at_once(KEYS)) {
         let locked = lock_chunk(&link, layout, keys, mode, wait).await;
-        let locked = inner.told(locked.map_err(|e| not_available(e, layout, wait)))?;
-        let changed = inner.told(match inner.options.isolation {
+        let locked = inner.noting_failure(locked.map_err(|e| not_available(e, layout, wait)))?;
+        let changed = inner.noting_failure(match inner.options.isolation {
             Isolation::ReadCommitted => changed_since(inner, layout, keys, &locked).await,
             Isolation::RepeatableRead | Isolation::Serializable if viewed => {
                 refuse_changed(&link, layout, keys, &locked).await
@@ -225,7 +225,7 @@ pub(super) async fn find_unique(
         if inner.options.read_only { "" } else { strength }
     );
     let params = Params::of(order.iter().map(|at| layout.ty(*at)).zip(values))?;
-    let rows = inner.told(link.query(&sql, params).await)?;
+    let rows = inner.noting_failure(link.query(&sql, params).await)?;
     rows.into_iter().next().map(|row| decode_row(row, layout.types())).transpose()
 }
 
@@ -298,10 +298,13 @@ async fn take_numbers(inner: &Inner, link: &Link, wanted: &BTreeSet<u64>, mode: 
         vec!["?"; wanted.len()].join(", "),
         if mode == LockMode::Shared { link.flavor.shared() } else { "FOR UPDATE" }
     );
-    let rows = inner.told(link.query(&sql, numbers(wanted.iter().copied())).await)?;
+    let rows = inner.noting_failure(link.query(&sql, numbers(wanted.iter().copied())).await)?;
     if rows.len() == wanted.len() {
         return Ok(());
     }
     let table = &inner.site.system.locks;
-    inner.told(Err(Error::new(ErrorKind::NotInPrerequisiteState, format!("rows of {table} are missing at a site"))))
+    inner.noting_failure(Err(Error::new(
+        ErrorKind::NotInPrerequisiteState,
+        format!("rows of {table} are missing at a site"),
+    )))
 }

@@ -50,13 +50,13 @@ pub(super) async fn get(inner: &Arc<Inner>, layout: &Layout, key: &[Value]) -> R
     let (link, reading) = inner.reader(&[layout]).await?;
     let sql = format!("SELECT {} FROM {} WHERE {}", layout.columns, layout.relation, layout.equal(&layout.key));
     let params = || Params::of(layout.key.iter().map(|at| layout.ty(*at)).zip(key));
-    let rows = inner.told(link.query(&sql, params()?).await)?;
+    let rows = inner.noting_failure(link.query(&sql, params()?).await)?;
     if inner.locks_reads() {
-        let locked = inner.told(link.query(&format!("{sql} {}", link.flavor.shared()), params()?).await)?;
-        inner.told(agree(rows.first().map(wire), locked.first().map(wire)))?;
+        let locked = inner.noting_failure(link.query(&format!("{sql} {}", link.flavor.shared()), params()?).await)?;
+        inner.noting_failure(agree(rows.first().map(wire), locked.first().map(wire)))?;
     }
     let row = rows.into_iter().next().map(|row| decode_row(row, layout.types())).transpose();
-    let row = inner.told(row)?;
+    let row = inner.noting_failure(row)?;
     if reading == Reading::AtOnce {
         inner.seen.lock().saw(key_number(layout.fragment, key), row.as_ref().map(number_of));
     }
@@ -209,10 +209,10 @@ async fn open(inner: Arc<Inner>, plan: Plan) -> Result<BatchStream> {
 }
 
 async fn count(inner: &Inner, link: &Link, plan: Plan) -> Result<BatchStream> {
-    let rows = inner.told(number_of_rows(link, &plan, "").await)?;
+    let rows = inner.noting_failure(number_of_rows(link, &plan, "").await)?;
     if inner.locks_reads() {
-        let locked = inner.told(number_of_rows(link, &plan, link.flavor.shared()).await)?;
-        inner.told(agree(rows, locked))?;
+        let locked = inner.noting_failure(number_of_rows(link, &plan, link.flavor.shared()).await)?;
+        inner.noting_failure(agree(rows, locked))?;
     }
     let batches = columns::of_no_columns(plan.schema, rows, plan.request.batch_size.max(1));
     Ok(stream::iter(batches).boxed())
@@ -274,7 +274,7 @@ impl Cursor {
     /// The portion that comes next.
     async fn portion(&self, progress: &mut Progress) -> Result<Portion> {
         let coming = progress.coming.take().unwrap_or_else(|| tokio::spawn(self.fetch(progress)));
-        self.inner.told(coming.await.map_err(|e| Error::internal(format!("a scan at a site: {e}")))?)
+        self.inner.noting_failure(coming.await.map_err(|e| Error::internal(format!("a scan at a site: {e}")))?)
     }
 
     fn fetch(&self, progress: &Progress) -> impl Future<Output = Result<Portion>> + Send + use<> {
@@ -300,7 +300,7 @@ impl Cursor {
         let locked = self.inner.locks_reads();
         let read = Read { last: last.as_ref(), limit: left, bound: MAX_BUFFERED, locked };
         let rest = fetch(&self.link, &self.plan, &read, &mut |_, _| {}).await;
-        let rest = self.inner.told(rest)?;
+        let rest = self.inner.noting_failure(rest)?;
         progress.absorb(rest);
         progress.done = true;
         Ok(())
@@ -320,7 +320,7 @@ impl Cursor {
         };
         let read = Read { last: None, limit: progress.left, bound: MAX_BUFFERED, locked: false };
         let all = fetch(&self.link, &self.plan, &read, &mut remember).await;
-        let all = self.inner.told(all)?;
+        let all = self.inner.noting_failure(all)?;
         progress.absorb(all);
         progress.done = true;
         Ok(())

@@ -38,7 +38,7 @@ pub(super) async fn apply(inner: &Inner, layout: &Layout, changes: Vec<RowChange
     if !coming.is_empty() {
         lock::claim(inner, &link, layout, &coming).await?;
     }
-    inner.told(write(inner, &link, layout, sorted).await)?;
+    inner.noting_failure(write(inner, &link, layout, sorted).await)?;
     remember(inner, layout, &changes);
     Ok(())
 }

@@ -39,7 +39,7 @@ struct Found {
 /// Makes sure that the site's table is what the definition says.
 pub(super) async fn check(inner: &Inner, link: &Link, layout: &Layout) -> Result<()> {
     let Some(first) = differences(inner, link, layout).await?.into_iter().next() else { return Ok(()) };
-    inner.told(Err(drift::refused(&layout.relation, &inner.site.name, &layout.table, first)))
+    inner.noting_failure(Err(drift::refused(&layout.relation, &inner.site.name, &layout.table, first)))
 }
 
 /// What the site's table is otherwise than the definition says.
@@ -69,7 +69,7 @@ pub(super) async fn have_different_collations(inner: &Inner, tables: &[Arc<Layou
 }
 
 async fn differences(inner: &Inner, link: &Link, layout: &Layout) -> Result<Vec<Drift>> {
-    let rows = inner.told(link.query(COLUMNS, &[(&layout.relation, Type::TEXT)]).await)?;
+    let rows = inner.noting_failure(link.query(COLUMNS, &[(&layout.relation, Type::TEXT)]).await)?;
     let read = |row: &tokio_postgres::Row| -> Result<Found, tokio_postgres::Error> {
         let (oid, modifier): (u32, i32) = (row.try_get(1)?, row.try_get(2)?);
         Ok(Found {
@@ -130,7 +130,7 @@ async fn of_indexes(inner: &Inner, link: &Link, layout: &Layout) -> Result<Vec<D
                      JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = n.attnum ORDER BY n.at) \
                FROM pg_index i WHERE i.indrelid = to_regclass($1) AND i.indisvalid \
                AND i.indpred IS NULL AND i.indexprs IS NULL AND i.indnkeyatts = i.indnatts";
-    let rows = inner.told(link.query(sql, &[(&layout.relation, Type::TEXT)]).await)?;
+    let rows = inner.noting_failure(link.query(sql, &[(&layout.relation, Type::TEXT)]).await)?;
     let read = |row: &tokio_postgres::Row| Some((row.try_get(0).ok()?, row.try_get(1).ok()?));
     drift::of_indexes(&layout.table, !layout.adopted, &rows.iter().filter_map(read).collect::<Vec<_>>(), |column| {
         column.name.clone()
@@ -144,12 +144,12 @@ pub(super) async fn inspect(inner: &Arc<Inner>, layout: &Layout) -> Result<()> {
         inner.saw(&link).await?;
     }
     let sql = "SELECT relkind IN ('r', 'p') AND relpersistence <> 't' FROM pg_class WHERE oid = to_regclass($1)";
-    let rows = inner.told(link.query(sql, &[(&layout.relation, Type::TEXT)]).await)?;
+    let rows = inner.noting_failure(link.query(sql, &[(&layout.relation, Type::TEXT)]).await)?;
     let plain = rows.first().is_none_or(|row| row.try_get(0).unwrap_or(false));
     if layout.schema == inner.site.own_schema() || !plain {
         let why = if plain { "Its schema is where Atoll keeps its own copies." } else { "It is no table that lasts." };
         let (relation, site) = (&layout.relation, &inner.site.name.0);
-        return inner.told(Err(Error::new(
+        return inner.noting_failure(Err(Error::new(
             ErrorKind::WrongObjectType,
             format!("{relation} at site \"{site}\" cannot be adopted"),
         )
@@ -170,7 +170,7 @@ pub(super) async fn misplaced(inner: &Arc<Inner>, layout: &Layout) -> Result<Bel
     let place = layout.table.fragmentation_positions();
     let shown: String = layout.key.iter().chain(&place).map(|at| format!(", {}", layout.column(*at))).collect();
     let sql = format!("SELECT count(*) OVER (){shown} FROM {} WHERE ({belongs}) IS NOT TRUE LIMIT 1", layout.relation);
-    let rows = inner.told_of(layout, link.query(&sql, &typed(&parameters(&values))).await)?;
+    let rows = inner.noting_failure_of(layout, link.query(&sql, &typed(&parameters(&values))).await)?;
     let Some(row) = rows.first() else { return Ok(Belonging::All) };
     let unread = |e: tokio_postgres::Error| Error::internal(format!("a row of a site: {e}"));
     let count: i64 = row.try_get(0).map_err(unread)?;
@@ -195,5 +195,5 @@ pub(super) async fn clear(inner: &Arc<Inner>, layout: &Layout) -> Result<()> {
     let link = inner.writer().await?;
     inner.writes(&layout.table)?;
     let outcome = link.execute(&format!("DELETE FROM {}", layout.relation)).await;
-    inner.told_of(layout, outcome)
+    inner.noting_failure_of(layout, outcome)
 }

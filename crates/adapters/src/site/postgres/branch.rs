@@ -134,7 +134,7 @@ impl Inner {
     /// A transaction to read in, and whether its snapshot has to be asked for, with or before the first read ([`Inner::saw`]).
     pub(super) async fn reader(&self) -> Result<(Arc<Link>, bool)> {
         let link = self.reader_of_rows().await?;
-        self.told(link.settle().await)?;
+        self.noting_failure(link.settle().await)?;
         let mut state = self.state.lock();
         let ask = self.options.isolation == Isolation::ReadCommitted
             && state.phase == Phase::Writing
@@ -212,7 +212,7 @@ impl Inner {
                 link
             }
         };
-        self.told(self.mark_savepoints(&link).await)?;
+        self.noting_failure(self.mark_savepoints(&link).await)?;
         Ok(link)
     }
 
@@ -275,7 +275,7 @@ impl Inner {
 
     /// The snapshot that a connection's transaction reads, or its next statement takes.
     pub(super) async fn snapshot_of(&self, link: &Link) -> Result<Snapshot> {
-        let rows = self.told(link.query("SELECT pg_current_snapshot()::text", &[]).await)?;
+        let rows = self.noting_failure(link.query("SELECT pg_current_snapshot()::text", &[]).await)?;
         let text: String = rows.first().and_then(|row| row.try_get(0).ok()).unwrap_or_default();
         let strange = || Error::internal(format!("site \"{}\" gave the snapshot {text:?}", self.site.name.0));
         Snapshot::parse(&text).ok_or_else(strange)
@@ -300,7 +300,7 @@ impl Inner {
     }
 
     /// Notes a failure: nothing but a rollback can follow. Where the server only says that there was one before, that is told.
-    pub(super) fn told<T>(&self, outcome: Result<T>) -> Result<T> {
+    pub(super) fn noting_failure<T>(&self, outcome: Result<T>) -> Result<T> {
         outcome.map_err(|error| {
             let first = self.state.lock().failed.get_or_insert_with(|| error.clone()).clone();
             if error.kind() == ErrorKind::InFailedTransaction { first } else { error }
@@ -308,8 +308,8 @@ impl Inner {
     }
 
     /// As [`Inner::told`], with the table's own names in the error.
-    pub(super) fn told_of<T>(&self, layout: &Layout, outcome: Result<T>) -> Result<T> {
-        self.told(outcome.map_err(|e| of_table(e, &layout.table, |name| layout.constraint(name))))
+    pub(super) fn noting_failure_of<T>(&self, layout: &Layout, outcome: Result<T>) -> Result<T> {
+        self.noting_failure(outcome.map_err(|e| of_table(e, &layout.table, |name| layout.constraint(name))))
     }
 
     /// Whether writing is allowed; from here on the branch has written.

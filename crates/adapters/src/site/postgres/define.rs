@@ -38,7 +38,7 @@ pub(super) async fn define(inner: &Arc<Inner>, layout: &Layout, before: Option<&
     }
     inner.writes(&layout.table)?;
     let outcome = link.execute(&commands.join("; ")).await;
-    inner.told_of(layout, outcome)?;
+    inner.noting_failure_of(layout, outcome)?;
     if before.is_some() {
         return Ok(());
     }
@@ -49,11 +49,11 @@ pub(super) async fn define(inner: &Arc<Inner>, layout: &Layout, before: Option<&
 /// A new copy has no rows: a table that has some is another one's, of another Atoll with the same ids.
 async fn check_empty(inner: &Inner, link: &Link, layout: &Layout) -> Result<()> {
     let sql = format!("SELECT EXISTS (SELECT FROM {})", layout.relation);
-    let rows = inner.told(link.query(&sql, &[]).await)?;
+    let rows = inner.noting_failure(link.query(&sql, &[]).await)?;
     if rows.first().is_some_and(|row| row.try_get(0).ok() == Some(false)) {
         return Ok(());
     }
-    inner.told(Err(Error::new(
+    inner.noting_failure(Err(Error::new(
         ErrorKind::DuplicateTable,
         format!("table {} at site \"{}\" holds rows already", layout.relation, inner.site.name.0),
     )
@@ -74,13 +74,13 @@ pub(super) async fn build_index(inner: &Arc<Inner>, layout: &Layout, index: Inde
     let link = inner.writer().await?;
     inner.writes(&layout.table)?;
     let outcome = link.execute(&create_index(layout, definition)?).await;
-    inner.told_of(layout, outcome)
+    inner.noting_failure_of(layout, outcome)
 }
 
 /// Makes the schema in a transaction of its own: two that make it at once would otherwise wait for each other to the end.
 async fn ensure_schema(inner: &Inner, link: &Link, schema: &str) -> Result<()> {
-    let known =
-        inner.told(link.query("SELECT to_regnamespace($1) IS NOT NULL", &[(&quote(schema), Type::TEXT)]).await)?;
+    let known = inner
+        .noting_failure(link.query("SELECT to_regnamespace($1) IS NOT NULL", &[(&quote(schema), Type::TEXT)]).await)?;
     if known.first().is_some_and(|row| row.try_get(0).unwrap_or(false)) {
         return Ok(());
     }
@@ -92,7 +92,7 @@ async fn ensure_schema(inner: &Inner, link: &Link, schema: &str) -> Result<()> {
         }
         // Somebody else was faster.
         Err(error) if matches!(error.kind(), ErrorKind::DuplicateSchema | ErrorKind::UniqueViolation) => Ok(()),
-        Err(error) => inner.told(Err(error)),
+        Err(error) => inner.noting_failure(Err(error)),
     }
 }
 

@@ -33,7 +33,7 @@ pub(super) async fn of_range(inner: &Arc<Inner>, layout: &Layout, range: &KeyRan
         4 * HASH_DIGITS,
         layout.relation
     );
-    let rows = inner.told_of(layout, link.query(&sql, &typed(&parameters(&values))).await)?;
+    let rows = inner.noting_failure_of(layout, link.query(&sql, &typed(&parameters(&values))).await)?;
     let read = || -> Option<Digest> {
         let row = rows.first()?;
         let rows: i64 = row.try_get(0).ok()?;

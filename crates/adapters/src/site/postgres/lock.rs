@@ -71,7 +71,7 @@ pub(super) async fn lock(
     let mut found = Vec::with_capacity(keys.len());
     for keys in keys.chunks(KEYS) {
         let locked = lock_chunk(&link, layout, keys, mode, wait).await;
-        let locked = inner.told_of(layout, locked.map_err(|e| not_available(e, layout, wait)))?;
+        let locked = inner.noting_failure_of(layout, locked.map_err(|e| not_available(e, layout, wait)))?;
         found.extend(changes(inner, &link, locked).await?);
     }
     Ok(found)
@@ -215,7 +215,7 @@ async fn changes(inner: &Inner, link: &Link, found: Vec<Found>) -> Result<Vec<Lo
         found.iter().map(newer).collect()
     };
     let versions: BTreeSet<u64> = newer.iter().flatten().copied().collect();
-    let not_committed = inner.told(not_committed(link, &versions).await)?;
+    let not_committed = inner.noting_failure(not_committed(link, &versions).await)?;
     inner.ended.lock().now.extend(versions.difference(&not_committed));
     let changed = |found: &Found, newer: Option<u64>| match (&seen, &found.row) {
         (Seen::Nothing, _) => false,
@@ -281,12 +281,12 @@ pub(super) async fn find_unique(
     let params: Vec<Param<'_>> = order.iter().zip(values).map(|(at, v)| Param(layout.ty(*at), v)).collect();
     let locking = format!("{sql} FOR {strength}");
     let reading = if inner.options.read_only { &sql } else { &locking };
-    let rows = inner.told_of(layout, link.query(reading, &typed(&params)).await)?;
+    let rows = inner.noting_failure_of(layout, link.query(reading, &typed(&params)).await)?;
     if let Some(row) = rows.first() {
         return decode_row(layout, row, 0).map(Some);
     }
     if inner.options.isolation != Isolation::ReadCommitted && is_newer(inner, &link, layout, &order, &params).await? {
-        return inner.told(Err(Error::new(
+        return inner.noting_failure(Err(Error::new(
             ErrorKind::SerializationFailure,
             "could not serialize access due to concurrent update",
         )));
@@ -307,7 +307,7 @@ async fn is_newer(inner: &Inner, link: &Link, layout: &Layout, order: &[usize], 
             // Who has deleted it has seen it. Each part of a transaction has a lock on its own number.
             let sql = "SELECT 1 FROM pg_locks WHERE pid = pg_backend_pid() AND transactionid::text = $1";
             let deleted_by = transaction(&row, 1)?.to_string();
-            Ok(inner.told(link.query(sql, &[(&deleted_by, Type::TEXT)]).await)?.is_empty())
+            Ok(inner.noting_failure(link.query(sql, &[(&deleted_by, Type::TEXT)]).await)?.is_empty())
         }
     }
 }
@@ -356,7 +356,7 @@ async fn take(inner: &Inner, link: &Link, layout: &Layout, wanted: &Wanted, mode
         };
         if !known {
             let sql = format!("SELECT pg_advisory_xact_lock{function}($1)");
-            inner.told(link.query(&sql, &[(&order, Type::INT8)]).await)?;
+            inner.noting_failure(link.query(&sql, &[(&order, Type::INT8)]).await)?;
             let mut claims = inner.claims.lock();
             if many {
                 claims.whole.insert(order)
@@ -370,7 +370,7 @@ async fn take(inner: &Inner, link: &Link, layout: &Layout, wanted: &Wanted, mode
     }
     let function = if mode == LockMode::Shared { "_shared" } else { "" };
     let sql = format!("SELECT pg_advisory_xact_lock{function}(k) FROM unnest($1) AS k");
-    inner.told(link.query(&sql, &[(&wanted.keys, Type::INT8_ARRAY)]).await)?;
+    inner.noting_failure(link.query(&sql, &[(&wanted.keys, Type::INT8_ARRAY)]).await)?;
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use super::predicate::typed;
 use super::site::Shared;
 use super::values::Param;
 use crate::nearby::Nearby;
-use crate::site::company::{Company, Regulars};
+use crate::site::batcher::{Batcher, Regulars};
 use atoll_model::{Result, Row, SqlType, Value};
 use parking_lot::RwLock;
 use std::collections::HashMap;
@@ -36,7 +36,7 @@ pub(super) struct Reads {
 
 /// Reads some columns.
 struct Reader {
-    company: Nearby<Company<Value, Result<Option<Row>>>>,
+    batcher: Nearby<Batcher<Value, Result<Option<Row>>>>,
     /// Those wanted and the key's, in the order in which they are asked for.
     columns: Vec<usize>,
     one: OnceLock<String>,
@@ -67,7 +67,7 @@ impl Reader {
         let mut columns = [wanted, &layout.key].concat();
         columns.sort_unstable();
         columns.dedup();
-        Reader { company: Nearby::default(), columns, one: OnceLock::new(), several: Default::default() }
+        Reader { batcher: Nearby::default(), columns, one: OnceLock::new(), several: Default::default() }
     }
 
     /// A statement for the rows that a condition holds for.
@@ -84,8 +84,8 @@ pub(super) async fn read(site: &Shared, layout: &Layout, key: &[Value], wanted: 
     let reader = &*layout.reads.reader(layout, wanted);
     match key {
         [only] if goes_together(layout) => {
-            let company = reader.company.get_or(|| Company::among(REGULARS.get()));
-            company.ask(only.clone(), |keys| several(site, layout, reader, keys)).await
+            let batcher = reader.batcher.get_or(|| Batcher::among(REGULARS.get()));
+            batcher.ask(only.clone(), |keys| several(site, layout, reader, keys)).await
         }
         _ => one(site, layout, reader, key).await,
     }

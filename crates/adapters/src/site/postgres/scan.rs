@@ -49,7 +49,7 @@ pub(super) async fn get(inner: &Arc<Inner>, layout: &Layout, key: &[Value]) -> R
     let link = inner.reader_of_rows().await?;
     let sql = format!("SELECT {} FROM {} WHERE {}", layout.columns, layout.relation, layout.by_key);
     let parameters: Vec<Param<'_>> = layout.key.iter().zip(key).map(|(at, v)| Param(layout.ty(*at), v)).collect();
-    let rows = inner.told_of(layout, link.query(&sql, &typed(&parameters)).await)?;
+    let rows = inner.noting_failure_of(layout, link.query(&sql, &typed(&parameters)).await)?;
     rows.first().map(|row| decode_row(layout, row, 0)).transpose()
 }
 
@@ -147,7 +147,7 @@ async fn open(inner: Arc<Inner>, plan: Plan) -> Result<BatchStream> {
     }
     if plan.limit.is_some_and(|n| n <= SMALL) {
         let params = parameters(&plan.values);
-        let rows = inner.told_of(&plan.layout, link.query(&plan.sql, &typed(&params)).await)?;
+        let rows = inner.noting_failure_of(&plan.layout, link.query(&plan.sql, &typed(&params)).await)?;
         let batches = rows.chunks(plan.batch_size).map(|rows| batch(&plan, rows)).collect::<Vec<_>>();
         return Ok(stream::iter(batches).boxed());
     }
@@ -167,7 +167,7 @@ fn batch(plan: &Plan, rows: &[tokio_postgres::Row]) -> Result<RecordBatch> {
 
 async fn count(inner: &Inner, link: &Link, plan: Plan) -> Result<BatchStream> {
     let params = parameters(&plan.values);
-    let rows = inner.told_of(&plan.layout, link.query(&plan.sql, &typed(&params)).await)?;
+    let rows = inner.noting_failure_of(&plan.layout, link.query(&plan.sql, &typed(&params)).await)?;
     let count: i64 = rows.first().and_then(|row| row.try_get(0).ok()).unwrap_or_default();
     let rows = usize::try_from(count).unwrap_or_default();
     Ok(stream::iter(columns::of_no_columns(plan.schema, rows, plan.batch_size)).boxed())
@@ -210,7 +210,7 @@ impl Cursor {
             }
             let Some(coming) = self.coming.take() else { return Ok(None) };
             let fetched = coming.await.map_err(|e| Error::internal(format!("a scan at a site: {e}")))?;
-            let portion = self.inner.told_of(&self.plan.layout, fetched)?;
+            let portion = self.inner.noting_failure_of(&self.plan.layout, fetched)?;
             if portion.rows == self.asked {
                 let size = (portion.bytes / portion.rows).max(1);
                 self.asked = (PORTION / size).clamp(1, LAST_PORTION);

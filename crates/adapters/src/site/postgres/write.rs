@@ -45,7 +45,9 @@ pub(super) async fn apply(inner: &Inner, layout: &Layout, changes: Vec<RowChange
     if let [RowChange::Insert(row)] = changes.as_slice()
         && layout.takes_any_row
         && size(row) <= HELD
-        && inner.told(link.hold(&layout.insert, row.iter().enumerate().map(|(at, value)| (layout.ty(at), value))))?
+        && inner.noting_failure(
+            link.hold(&layout.insert, row.iter().enumerate().map(|(at, value)| (layout.ty(at), value))),
+        )?
     {
         return Ok(());
     }
@@ -72,7 +74,7 @@ pub(super) async fn apply(inner: &Inner, layout: &Layout, changes: Vec<RowChange
         }
         Ok(())
     };
-    inner.told_of(layout, outcome.await)
+    inner.noting_failure_of(layout, outcome.await)
 }
 
 async fn delete(link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
@@ -181,7 +183,7 @@ pub(super) async fn update_row(
         let rows = link.query(&sql, &typed(&params)).await?;
         Ok((!rows.is_empty(), rows.first().map(|row| decode_row(layout, row, 0)).transpose()?))
     };
-    let (is_there, row) = inner.told_of(layout, outcome.await)?;
+    let (is_there, row) = inner.noting_failure_of(layout, outcome.await)?;
     if is_there {
         inner.own.keep(layout, key, row);
     }

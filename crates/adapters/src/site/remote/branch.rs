@@ -132,7 +132,7 @@ impl Branch for RemoteBranch {
 
     fn query(&self, query: SiteQuery) -> Result<BatchStream> {
         let mut tables = vec![];
-        let query = query.told(|replica| {
+        let query = query.map_replicas(|replica| {
             let table = self.known(&replica);
             let at = table.at(&replica, &self.node.peer);
             tables.push(table);

@@ -64,7 +64,7 @@ impl Known {
     }
 
     /// The node has answered a request with it.
-    pub(super) fn told(&self) {
+    pub(super) fn mark_sent(&self) {
         if !self.told.load(Ordering::Relaxed) {
             self.told.store(true, Ordering::Relaxed);
         }

@@ -23,8 +23,8 @@ use self::line::Line;
 use self::peer::Peer;
 use self::wire::{At, Columns, Outcome, Question, Request, Sender, Wanted};
 use crate::nearby::Nearby;
+use crate::site::batcher::Batcher;
 use crate::site::clock::Clock;
-use crate::site::company::Company;
 use crate::site::postgres::in_words;
 use crate::site::statistics::Statistics;
 use async_trait::async_trait;
@@ -79,7 +79,7 @@ pub struct RemoteNode {
     peer: Arc<Peer>,
     /// The line for what is about no branch, and since when it is used.
     beside: Nearby<Mutex<Common>>,
-    reads: Company<Read, Result<Option<Row>>>,
+    reads: Batcher<Read, Result<Option<Row>>>,
     statistics: Statistics,
     /// Numbers of commits.
     commits: Clock,
@@ -117,7 +117,7 @@ impl RemoteNode {
             participant,
             peer: Peer::new(transport, Box::new(address), Box::new(has_left), sender, pace, runs),
             beside: Nearby::default(),
-            reads: Company::default(),
+            reads: Batcher::default(),
             statistics: Statistics::default(),
             commits: Clock::default(),
         })
@@ -154,7 +154,7 @@ impl RemoteNode {
             Err(error) if matches!(error.kind(), ErrorKind::SiteUnavailable | ErrorKind::ProtocolViolation) => {
                 self.peer.numbers.forget()
             }
-            _ => table.told(),
+            _ => table.mark_sent(),
         }
     }
 

@@ -44,7 +44,7 @@ impl Scan {
         let part: Result<Part> = wire::read(&mut rest)?;
         self.is_over = !matches!(part, Ok(Part::Batch));
         let part = part?;
-        self.tables.iter().for_each(|table| table.told());
+        self.tables.iter().for_each(|table| table.mark_sent());
         if part == Part::End {
             return Ok(None);
         }

@@ -155,7 +155,7 @@ impl Talk {
                 let branch = self.branch().await?;
                 let server = &self.server;
                 // Waited for, as commands behind it may write.
-                let stream = match query.told(|at| server.definitions.replica(at)) {
+                let stream = match query.map_replicas(|at| server.definitions.replica(at)) {
                     Ok(query) => server.host.query(&branch, query).await,
                     Err(error) => Err(error),
                 };

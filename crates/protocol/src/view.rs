@@ -1,6 +1,6 @@
-//! Who runs transactions in a term, and that each of them knows all others.
+//! The membership view of a term (Birman, Joseph, 1987): who runs transactions in it, and that each of them knows all others.
 //!
-//! One node keeps the roll. Whoever wants in begins when everybody inside knows of it. Whoever is not heard any more is taken for lost when its lease must be
+//! One node keeps the view. Whoever wants in begins when everybody inside knows of it. Whoever is not heard any more is taken for lost when its lease must be
 //! over: then it is fenced, then everybody hears that it is out, and takes nothing more from it; and only then is free what it has held.
 //!
 //! Invariants: while a node acts, all that act know of it, so that each can be asked what it has under way. Nothing that a lost node held is given to
@@ -26,14 +26,14 @@ impl Default for Options {
     }
 }
 
-/// What the keeper of the roll hears. Each run of a node has a number of its own, greater than those of earlier runs.
+/// What the view manager hears. Each run of a node has a number of its own, greater than those of earlier runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Input {
     /// A node wants in. Earlier runs of it are known to be over.
     Enter(Incarnation),
     /// A sign of life, which is being answered.
     Heard(Incarnation),
-    /// It has taken note of this version of the roll.
+    /// It has taken note of this version of the view.
     Knows(Incarnation, u64),
     /// It has ended everything, and goes.
     Left(Incarnation),
@@ -46,9 +46,9 @@ pub enum Input {
 /// What follows from it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Tell everybody on the [roll](Attendance::roll) what it is now.
+    /// Tell everybody in the [view](ViewManager::view) what it is now.
     Tell,
-    /// It may begin: tell it the roll. Until it has taken note, nobody else comes or goes: it may still take something from those who have gone.
+    /// It may begin: tell it the view. Until it has taken note, nobody else comes or goes: it may still take something from those who have gone.
     Admit(Incarnation),
     /// See to it, durably, that nothing is decided in its name any more.
     Fence(Incarnation),
@@ -56,9 +56,9 @@ pub enum Effect {
     Over(Incarnation),
 }
 
-/// The roll.
+/// The view manager.
 #[derive(Debug)]
-pub struct Attendance {
+pub struct ViewManager {
     options: Options,
     /// Who keeps it.
     me: Incarnation,
@@ -75,7 +75,7 @@ struct Node {
     knows: u64,
 }
 
-/// How far a node is, with the first version of the roll that says so.
+/// How far a node is, with the first version of the view that says so.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
     Enters(u64),
@@ -84,14 +84,14 @@ enum State {
     Out(u64),
 }
 
-impl Attendance {
-    /// Begins, with the node that keeps the roll.
-    pub fn new(options: Options, me: Incarnation) -> Attendance {
-        Attendance { options, me, version: 1, known: 1, nodes: BTreeMap::new() }
+impl ViewManager {
+    /// Begins, with the node that keeps the view.
+    pub fn new(options: Options, me: Incarnation) -> ViewManager {
+        ViewManager { options, me, version: 1, known: 1, nodes: BTreeMap::new() }
     }
 
     /// Who is inside or about to be, the keeper first, and the version of this list.
-    pub fn roll(&self) -> (u64, Vec<Incarnation>) {
+    pub fn view(&self) -> (u64, Vec<Incarnation>) {
         let others = self.nodes.iter().filter(|(_, node)| matches!(node.state, State::Enters(_) | State::Inside));
         (self.version, std::iter::once(self.me).chain(others.map(|(who, _)| *who)).collect())
     }
@@ -146,10 +146,10 @@ impl Attendance {
         self.nodes.values().filter(counts).map(|node| node.lost_at(self.options)).min()
     }
 
-    /// Whether a node is on the roll.
-    pub fn attends(&self, who: Incarnation) -> bool {
-        let attends = |node: &Node| matches!(node.state, State::Enters(_) | State::Inside);
-        who == self.me || self.nodes.get(&who).is_some_and(attends)
+    /// Whether a node is in the view.
+    pub fn includes(&self, who: Incarnation) -> bool {
+        let includes = |node: &Node| matches!(node.state, State::Enters(_) | State::Inside);
+        who == self.me || self.nodes.get(&who).is_some_and(includes)
     }
 
     fn lose(&mut self, who: Incarnation, out: &mut Vec<Effect>) {
@@ -203,85 +203,85 @@ mod tests {
     use super::*;
     use atoll_model::NodeId;
 
-    const fn run(node: u16, epoch: u32) -> Incarnation {
-        Incarnation { node: NodeId(node), epoch }
+    const fn run(node: u16, run: u32) -> Incarnation {
+        Incarnation { node: NodeId(node), run }
     }
 
     const A: Incarnation = run(1, 1);
     const B: Incarnation = run(2, 2);
     const C: Incarnation = run(3, 3);
 
-    fn with_both(now: Time) -> Attendance {
-        let mut roll = Attendance::new(Options::default(), A);
-        assert_eq!(roll.step(now, Input::Enter(B)), [Effect::Tell], "nobody else is inside, but A reads too");
-        assert_eq!(roll.step(now, Input::Knows(A, 2)), [Effect::Admit(B)]);
-        assert_eq!(roll.step(now, Input::Enter(C)), [Effect::Tell], "B has to know first");
-        assert_eq!(roll.step(now, Input::Knows(A, 3)), []);
-        assert_eq!(roll.step(now, Input::Knows(B, 2)), []);
-        assert_eq!(roll.step(now, Input::Knows(B, 3)), [Effect::Admit(C)]);
-        assert_eq!(roll.step(now, Input::Knows(C, 3)), []);
-        roll
+    fn with_both(now: Time) -> ViewManager {
+        let mut view = ViewManager::new(Options::default(), A);
+        assert_eq!(view.step(now, Input::Enter(B)), [Effect::Tell], "nobody else is inside, but A reads too");
+        assert_eq!(view.step(now, Input::Knows(A, 2)), [Effect::Admit(B)]);
+        assert_eq!(view.step(now, Input::Enter(C)), [Effect::Tell], "B has to know first");
+        assert_eq!(view.step(now, Input::Knows(A, 3)), []);
+        assert_eq!(view.step(now, Input::Knows(B, 2)), []);
+        assert_eq!(view.step(now, Input::Knows(B, 3)), [Effect::Admit(C)]);
+        assert_eq!(view.step(now, Input::Knows(C, 3)), []);
+        view
     }
 
     #[test]
     fn who_is_lost_is_fenced_and_then_forgotten_by_all() {
-        let mut roll = with_both(Time(0));
-        assert_eq!(roll.step(Time(900), Input::Heard(C)), []);
-        assert_eq!(roll.wake_at(), Some(Time(1050)));
-        assert_eq!(roll.step(Time(1050), Input::Tick), [Effect::Fence(B)]);
-        assert_eq!(roll.roll(), (3, vec![A, C]));
-        assert_eq!(roll.step(Time(1060), Input::Fenced(B)), [Effect::Tell]);
-        assert_eq!(roll.step(Time(1060), Input::Knows(A, 4)), []);
-        assert_eq!(roll.step(Time(1070), Input::Knows(C, 4)), [Effect::Over(B)]);
-        assert!(!roll.attends(B) && roll.attends(C));
+        let mut view = with_both(Time(0));
+        assert_eq!(view.step(Time(900), Input::Heard(C)), []);
+        assert_eq!(view.wake_at(), Some(Time(1050)));
+        assert_eq!(view.step(Time(1050), Input::Tick), [Effect::Fence(B)]);
+        assert_eq!(view.view(), (3, vec![A, C]));
+        assert_eq!(view.step(Time(1060), Input::Fenced(B)), [Effect::Tell]);
+        assert_eq!(view.step(Time(1060), Input::Knows(A, 4)), []);
+        assert_eq!(view.step(Time(1070), Input::Knows(C, 4)), [Effect::Over(B)]);
+        assert!(!view.includes(B) && view.includes(C));
     }
 
     #[test]
     fn a_new_run_begins_when_the_old_one_is_out() {
-        let mut roll = with_both(Time(0));
+        let mut view = with_both(Time(0));
         let again = run(2, 4);
-        assert_eq!(roll.step(Time(10), Input::Enter(again)), [Effect::Fence(B), Effect::Tell]);
-        assert_eq!(roll.step(Time(20), Input::Knows(C, 4)), []);
-        assert_eq!(roll.step(Time(30), Input::Fenced(B)), [Effect::Tell]);
-        assert_eq!(roll.step(Time(30), Input::Knows(A, 5)), []);
-        assert_eq!(roll.step(Time(40), Input::Knows(C, 5)), [Effect::Over(B), Effect::Admit(again)]);
-        assert_eq!(roll.roll(), (5, vec![A, again, C]));
+        assert_eq!(view.step(Time(10), Input::Enter(again)), [Effect::Fence(B), Effect::Tell]);
+        assert_eq!(view.step(Time(20), Input::Knows(C, 4)), []);
+        assert_eq!(view.step(Time(30), Input::Fenced(B)), [Effect::Tell]);
+        assert_eq!(view.step(Time(30), Input::Knows(A, 5)), []);
+        assert_eq!(view.step(Time(40), Input::Knows(C, 5)), [Effect::Over(B), Effect::Admit(again)]);
+        assert_eq!(view.view(), (5, vec![A, again, C]));
     }
 
     #[test]
     fn who_enters_takes_note_before_anything_that_others_held_is_free() {
-        let mut roll = with_both(Time(0));
+        let mut view = with_both(Time(0));
         let again = run(3, 4);
-        assert_eq!(roll.step(Time(10), Input::Enter(again)), [Effect::Fence(C), Effect::Tell]);
-        assert_eq!(roll.step(Time(20), Input::Fenced(C)), [Effect::Tell]);
-        assert_eq!(roll.step(Time(30), Input::Left(B)), [Effect::Fence(B)]);
-        assert_eq!(roll.step(Time(40), Input::Knows(A, 5)), [Effect::Over(C), Effect::Admit(again)]);
-        assert_eq!(roll.step(Time(50), Input::Fenced(B)), [Effect::Tell]);
-        assert_eq!(roll.step(Time(60), Input::Knows(A, 6)), [], "it may still take something from B");
-        assert_eq!(roll.step(Time(70), Input::Knows(again, 6)), [Effect::Over(B)]);
+        assert_eq!(view.step(Time(10), Input::Enter(again)), [Effect::Fence(C), Effect::Tell]);
+        assert_eq!(view.step(Time(20), Input::Fenced(C)), [Effect::Tell]);
+        assert_eq!(view.step(Time(30), Input::Left(B)), [Effect::Fence(B)]);
+        assert_eq!(view.step(Time(40), Input::Knows(A, 5)), [Effect::Over(C), Effect::Admit(again)]);
+        assert_eq!(view.step(Time(50), Input::Fenced(B)), [Effect::Tell]);
+        assert_eq!(view.step(Time(60), Input::Knows(A, 6)), [], "it may still take something from B");
+        assert_eq!(view.step(Time(70), Input::Knows(again, 6)), [Effect::Over(B)]);
     }
 
     #[test]
     fn two_that_are_lost_together_do_not_wait_for_each_other() {
-        let mut roll = with_both(Time(0));
-        assert_eq!(roll.step(Time(1050), Input::Tick), [Effect::Fence(B), Effect::Fence(C)]);
-        assert_eq!(roll.step(Time(1060), Input::Fenced(B)), [Effect::Tell]);
-        assert_eq!(roll.step(Time(1060), Input::Knows(A, 4)), [Effect::Over(B)]);
-        assert_eq!(roll.step(Time(1070), Input::Fenced(C)), [Effect::Tell]);
-        assert_eq!(roll.step(Time(1070), Input::Knows(A, 5)), [Effect::Over(C)]);
+        let mut view = with_both(Time(0));
+        assert_eq!(view.step(Time(1050), Input::Tick), [Effect::Fence(B), Effect::Fence(C)]);
+        assert_eq!(view.step(Time(1060), Input::Fenced(B)), [Effect::Tell]);
+        assert_eq!(view.step(Time(1060), Input::Knows(A, 4)), [Effect::Over(B)]);
+        assert_eq!(view.step(Time(1070), Input::Fenced(C)), [Effect::Tell]);
+        assert_eq!(view.step(Time(1070), Input::Knows(A, 5)), [Effect::Over(C)]);
     }
 
     #[test]
     fn what_a_later_run_has_left_waits_for_the_earlier_one() {
-        let mut roll = with_both(Time(0));
+        let mut view = with_both(Time(0));
         let again = run(2, 4);
-        assert_eq!(roll.step(Time(10), Input::Enter(again)), [Effect::Fence(B), Effect::Tell]);
-        assert_eq!(roll.step(Time(20), Input::Left(again)), [Effect::Fence(again)]);
-        assert_eq!(roll.step(Time(30), Input::Fenced(again)), [Effect::Tell]);
-        assert_eq!(roll.step(Time(40), Input::Knows(A, 5)), []);
-        assert_eq!(roll.step(Time(50), Input::Knows(C, 5)), [], "B may still decide");
-        assert_eq!(roll.step(Time(60), Input::Fenced(B)), [Effect::Tell]);
-        assert_eq!(roll.step(Time(70), Input::Knows(A, 6)), []);
-        assert_eq!(roll.step(Time(80), Input::Knows(C, 6)), [Effect::Over(B), Effect::Over(again)]);
+        assert_eq!(view.step(Time(10), Input::Enter(again)), [Effect::Fence(B), Effect::Tell]);
+        assert_eq!(view.step(Time(20), Input::Left(again)), [Effect::Fence(again)]);
+        assert_eq!(view.step(Time(30), Input::Fenced(again)), [Effect::Tell]);
+        assert_eq!(view.step(Time(40), Input::Knows(A, 5)), []);
+        assert_eq!(view.step(Time(50), Input::Knows(C, 5)), [], "B may still decide");
+        assert_eq!(view.step(Time(60), Input::Fenced(B)), [Effect::Tell]);
+        assert_eq!(view.step(Time(70), Input::Knows(A, 6)), []);
+        assert_eq!(view.step(Time(80), Input::Knows(C, 6)), [Effect::Over(B), Effect::Over(again)]);
     }
 }

@@ -1,4 +1,4 @@
-//! Requests that keep each other company: while some are being answered, those that come wait, and are answered together.
+//! The request batcher: while some are being answered, those that come wait, and are answered together.
 //!
 //! Who comes while a lane is free takes it and asks for all that wait; its batch is as large as what came while the lanes were taken
 //! (group commit, DeWitt et al., SIGMOD 1984, applied to reads). There is one lane more for each millisecond
@@ -44,7 +44,7 @@ const LOOKS: u32 = 64;
 const RARELY: u32 = 6;
 
 /// Where requests of one kind meet.
-pub(super) struct Company<Q, A> {
+pub(super) struct Batcher<Q, A> {
     state: Arc<Mutex<State<Q, A>>>,
     regulars: Arc<Regulars>,
 }
@@ -56,7 +56,7 @@ struct State<Q, A> {
     waiting: VecDeque<(Q, Waiting<Q, A>)>,
 }
 
-/// Those who were answered a moment ago and are likely to ask again, in whichever company.
+/// Those who were answered a moment ago and are likely to ask again, at whichever batcher.
 #[derive(Default)]
 pub(super) struct Regulars(Mutex<Expected>);
 
@@ -94,9 +94,9 @@ type Answered<Q, A> = (Waiting<Q, A>, A);
 /// The right to run a batch.
 struct Lane<Q, A>(Option<Arc<Mutex<State<Q, A>>>>);
 
-impl<Q, A> Default for Company<Q, A> {
+impl<Q, A> Default for Batcher<Q, A> {
     fn default() -> Self {
-        Company::among(Arc::default())
+        Batcher::among(Arc::default())
     }
 }
 
@@ -168,14 +168,14 @@ impl Regulars {
     }
 }
 
-impl<Q, A> Company<Q, A> {
+impl<Q, A> Batcher<Q, A> {
     /// One of those between which these go to and fro.
     pub(super) fn among(regulars: Arc<Regulars>) -> Self {
-        Company { state: Arc::new(Mutex::new(State::new())), regulars }
+        Batcher { state: Arc::new(Mutex::new(State::new())), regulars }
     }
 }
 
-impl<Q: Clone, A> Company<Q, A> {
+impl<Q: Clone, A> Batcher<Q, A> {
     /// The answer to a request; `run` answers several, in their order.
     pub(super) async fn ask<F: Future<Output = Vec<A>>>(&self, request: Q, run: impl Fn(Vec<Q>) -> F) -> A {
         self.regulars.came();
@@ -286,11 +286,11 @@ fn tell<Q, A>((mut one, mut answer): Answered<Q, A>, mut others: Vec<Answered<Q,
 
 impl<Q, A> Drop for Lane<Q, A> {
     fn drop(&mut self) {
-        let Some(mut company) = self.0.take() else { return };
+        let Some(mut batcher) = self.0.take() else { return };
         let here = event_loop();
         loop {
             let next = {
-                let mut state = company.lock();
+                let mut state = batcher.lock();
                 let near = state.waiting.iter().position(|(_, one)| one.at == here);
                 let next = state.waiting.remove(near.unwrap_or(0));
                 if next.is_none() {
@@ -299,11 +299,11 @@ impl<Q, A> Drop for Lane<Q, A> {
                 next
             };
             let Some((_, next)) = next else { return };
-            match next.told.send(Turn::Lane(Lane(Some(company)))) {
+            match next.told.send(Turn::Lane(Lane(Some(batcher)))) {
                 Ok(()) => return,
                 // Gone, so it is the next one's.
                 Err(Turn::Lane(mut lane)) => match lane.0.take() {
-                    Some(back) => company = back,
+                    Some(back) => batcher = back,
                     None => return,
                 },
                 Err(Turn::Answer(..)) => return,
@@ -332,15 +332,15 @@ mod tests {
 
     #[tokio::test]
     async fn who_comes_alone_does_not_wait() {
-        let (company, gate) = (Company::default(), Semaphore::new(1));
-        assert_eq!(company.ask(7, |requests| sized(&gate, requests)).await, (7, 1));
-        assert_eq!(company.state.lock().taken, 0);
+        let (batcher, gate) = (Batcher::default(), Semaphore::new(1));
+        assert_eq!(batcher.ask(7, |requests| sized(&gate, requests)).await, (7, 1));
+        assert_eq!(batcher.state.lock().taken, 0);
     }
 
     #[tokio::test]
     async fn who_comes_meanwhile_goes_together() {
-        let (company, gate) = (Company::default(), Semaphore::new(0));
-        let mut asked: Vec<_> = (0..8).map(|n| Box::pin(company.ask(n, |requests| sized(&gate, requests)))).collect();
+        let (batcher, gate) = (Batcher::default(), Semaphore::new(0));
+        let mut asked: Vec<_> = (0..8).map(|n| Box::pin(batcher.ask(n, |requests| sized(&gate, requests)))).collect();
         begins(&mut asked[0]);
         let answering = futures::future::join_all(asked);
         let opening = async {
@@ -349,14 +349,14 @@ mod tests {
         };
         let (answers, ()) = tokio::join!(answering, opening);
         assert_eq!(answers, [(0, 1), (1, 7), (2, 7), (3, 7), (4, 7), (5, 7), (6, 7), (7, 7)]);
-        assert_eq!(company.state.lock().taken, 0);
+        assert_eq!(batcher.state.lock().taken, 0);
     }
 
     #[tokio::test(start_paused = true)]
     async fn who_asks_again_at_once_is_waited_for() {
-        let company = Company::default();
+        let batcher = Batcher::default();
         let ask = |n| {
-            company.ask(n, async |requests: Vec<u32>| {
+            batcher.ask(n, async |requests: Vec<u32>| {
                 tokio::task::yield_now().await;
                 vec![requests.len(); requests.len()]
             })
@@ -388,7 +388,7 @@ mod tests {
     #[tokio::test]
     async fn who_asks_elsewhere_is_waited_for_no_more() {
         let regulars = Arc::<Regulars>::default();
-        let [one, other] = [(); 2].map(|()| Company::among(regulars.clone()));
+        let [one, other] = [(); 2].map(|()| Batcher::among(regulars.clone()));
         let expected = |away| assert_eq!(regulars.0.lock().away, away);
         assert_eq!(one.ask(1, async |requests: Vec<u32>| requests).await, 1);
         expected(1);
@@ -401,8 +401,8 @@ mod tests {
 
     #[tokio::test]
     async fn those_who_go_away_hold_up_nobody() {
-        let (company, gate) = (Company::default(), Semaphore::new(0));
-        let ask = |n| Box::pin(company.ask(n, |requests| sized(&gate, requests)));
+        let (batcher, gate) = (Batcher::default(), Semaphore::new(0));
+        let ask = |n| Box::pin(batcher.ask(n, |requests| sized(&gate, requests)));
         let mut asked: Vec<_> = (0..6).map(ask).collect();
         begins(&mut asked[0]);
         for one in &mut asked[1..] {
@@ -413,7 +413,7 @@ mod tests {
         gate.add_permits(6);
         let answers = futures::future::join_all(asked).await;
         assert_eq!(answers, [(3, 3), (4, 3), (5, 3)]);
-        assert_eq!(company.state.lock().taken, 0);
+        assert_eq!(batcher.state.lock().taken, 0);
     }
 
     /// Answers with the first of the batch, when it is let.
@@ -424,10 +424,10 @@ mod tests {
 
     #[test]
     fn a_lane_stays_on_its_event_loop_and_answers_reach_others() {
-        let (company, gate) = (Company::default(), Semaphore::new(0));
-        let ask = |n| company.ask(n, |requests| led(&gate, requests));
+        let (batcher, gate) = (Batcher::default(), Semaphore::new(0));
+        let ask = |n| batcher.ask(n, |requests| led(&gate, requests));
         let wait_for = |count| {
-            while company.state.lock().waiting.len() < count {
+            while batcher.state.lock().waiting.len() < count {
                 std::thread::yield_now();
             }
         };
