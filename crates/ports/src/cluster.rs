@@ -4,6 +4,7 @@
 //! fragments, enforces foreign keys, and moves rows whose fragment changes.
 
 use crate::advisory::AdvisoryLock;
+use crate::group::{GroupElection, GroupInfo};
 use crate::query::{SiteExpr, SiteQuery};
 use crate::session::BatchStream;
 use crate::site::{
@@ -94,6 +95,19 @@ pub trait Cluster: Send + Sync {
     /// Copies that are being built, or set aside, and how the last ones have ended, for `atoll.moves`.
     async fn moves(&self) -> Vec<MoveInfo> {
         vec![]
+    }
+
+    /// The replica groups, for `atoll.groups`. One whose driver does not answer is shown with that problem.
+    async fn groups(&self) -> Vec<GroupInfo> {
+        vec![]
+    }
+
+    /// Finds out which member should lead a replica group, by a policy or by the group's own, and returns when that one does.
+    ///
+    /// # Errors
+    /// `UndefinedObject`: there is no such group; `InvalidParameterValue`: no such policy; `SiteUnavailable`: no member can lead.
+    async fn elect(&self, group: &str, _policy: Option<&str>) -> Result<GroupElection> {
+        Err(Error::new(atoll_model::ErrorKind::UndefinedObject, format!("replica group \"{group}\" does not exist")))
     }
 
     /// Takes in the node that waits for that at this address (`host:port`), and returns when it has an embedded site.

@@ -7,6 +7,7 @@ pub mod advisory;
 pub mod broker;
 pub mod cluster;
 pub mod digest;
+pub mod group;
 pub mod objects;
 pub mod query;
 pub mod rows;

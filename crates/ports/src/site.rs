@@ -204,6 +204,22 @@ pub trait Site: Send + Sync + fmt::Debug {
     /// Whether it was ended is not known after any of them: ask again.
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<Finished>;
 
+    /// Makes sure that it can be a member of a replica group: it takes writes, has them on disk when it says so, and gets none from a replication of its own.
+    ///
+    /// # Errors
+    /// `NotInPrerequisiteState`, with what is wrong and the statements that mend it; `SiteUnavailable`.
+    async fn check_member(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Makes sure that an adopted table can be a member's copy: the server adds nothing to what is written there, and minds no order of writes.
+    ///
+    /// # Errors
+    /// `NotInPrerequisiteState`: it has triggers or foreign keys, or is referred to by one; `SiteUnavailable`.
+    async fn check_member_table(&self, _at: &Replica) -> Result<()> {
+        Ok(())
+    }
+
     /// Has a database, or another node, take nothing more from nodes' runs that are over and may not know it. What they had under way there is undone when this returns,
     /// unless it is prepared. Sites of this node refuse such runs anyway.
     ///
@@ -293,6 +309,8 @@ pub enum ReadConsistency {
     Cluster,
     /// Each site answers for itself, and need not show yet what was committed over several.
     Site,
+    /// As `Cluster`; and at a replica group, a transaction that only reads, in one snapshot, does so at a follower that has caught up. Other sites are not told of it.
+    Follower,
 }
 
 /// How a branch behaves.

@@ -6,6 +6,7 @@
 //!   Citron, Mohan, *Two-Phase Commit Optimizations and Tradeoffs in the Commercial Environment*, ICDE 1993).
 //! * [`recovery`]: what is in doubt after a crash of the coordinator, a participant, or the network between, is found and finished.
 //! * [`snapshot`]: reads over several sites that see, of each commit, everything or nothing.
+//! * [`group`]: the replicated log of a replica group, whose members only store.
 //! * [`timestamp`]: unique timestamps in real-time order, from servers without a leader.
 //! * [`membership`]: which nodes there are and which of them live: heartbeats, a phi-accrual failure detector, gossip.
 //! * [`view`]: which nodes run transactions together, so that each knows all others.
@@ -63,6 +64,7 @@ pub mod commit;
 mod decision;
 pub mod election;
 mod gid;
+pub mod group;
 pub mod locks;
 pub mod membership;
 mod names;

@@ -44,7 +44,7 @@ pub fn open(engine: &Arc<embedded::EmbeddedEngine>, site: &Definition) -> Result
     match site.engine {
         SiteEngine::Embedded => engine.site(site.id),
         SiteEngine::Postgres | SiteEngine::Mysql => open_database(site, None),
-        SiteEngine::S3 | SiteEngine::Kafka | SiteEngine::Redis => Err(no_tables()),
+        SiteEngine::Quorum | SiteEngine::S3 | SiteEngine::Kafka | SiteEngine::Redis => Err(no_store()),
     }
 }
 
@@ -68,11 +68,11 @@ pub fn open_database(site: &Definition, owner: Option<Owner>) -> Result<Arc<dyn 
         SiteEngine::Postgres => Ok(postgres::PostgresSite::open(site, participant, owner)?),
         SiteEngine::Mysql => Ok(mysql::MysqlSite::open(site, participant, owner)?),
         SiteEngine::Embedded => Err(Error::internal("an embedded site is no database")),
-        SiteEngine::S3 | SiteEngine::Kafka | SiteEngine::Redis => Err(no_tables()),
+        SiteEngine::Quorum | SiteEngine::S3 | SiteEngine::Kafka | SiteEngine::Redis => Err(no_store()),
     }
 }
 
-/// It is none of the catalog's sites that are opened.
-fn no_tables() -> Error {
-    Error::internal("a service has no tables")
+/// Services have no tables, and replica groups are the node's to open.
+fn no_store() -> Error {
+    Error::internal("the site stores no tables itself")
 }

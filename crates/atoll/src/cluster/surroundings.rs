@@ -61,7 +61,7 @@ impl Environment for Surroundings {
         match (site.engine, site.node()) {
             (SiteEngine::Embedded, Some(node)) if node != here.me => Ok(self.remote(node, run).site(site.id)),
             (SiteEngine::Embedded, _) => here.engine.site_in(site.id, *epoch),
-            (SiteEngine::Postgres | SiteEngine::Mysql | SiteEngine::S3 | SiteEngine::Kafka | SiteEngine::Redis, _) => {
+            _ => {
                 let owner = here.consensus.cluster().map(|cluster| Owner::new(cluster, run));
                 atoll_adapters::site::open_database(site, owner)
             }

@@ -14,6 +14,7 @@ mod dependencies;
 mod endpoints;
 mod foreign;
 mod fragments;
+mod groups;
 mod limits;
 mod materialized;
 mod names;
@@ -42,6 +43,7 @@ impl Catalog {
         next.change(command)?;
         next.check_copies_complete(self)?;
         next.check_topics_at_brokers(self)?;
+        next.check_groups()?;
         next.forget_comments();
         next.forget_access();
         next.format = next.written_format();
@@ -190,6 +192,7 @@ impl Catalog {
             return self.check_no_topics_at(name);
         }
         let id = self.site_named(name)?;
+        self.check_no_member(name)?;
         let users: Vec<String> = self
             .tables
             .values()
@@ -379,6 +382,7 @@ fn check_options(engine: SiteEngine, options: &BTreeMap<String, String>) -> Resu
                 .hint(format!("OPTIONS (url '{}://user:password@host/database')", engine.name())));
             }
         }
+        SiteEngine::Quorum => drop(super::GroupOptions::of(options)?),
         SiteEngine::S3 => {
             let example = "url 'https://host/bucket', access_key '…', secret_key '…'";
             check_names(engine, options, &["url", "access_key", "secret_key", "prefix"], &["region"], example)?;

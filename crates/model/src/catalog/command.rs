@@ -382,6 +382,9 @@ pub struct NewTable {
     pub replicas: u32,
     /// How copies agree.
     pub replication: Replication,
+    /// Options of the replica groups that are made for it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub group: BTreeMap<String, String>,
     /// Which copy is read.
     pub read_balance: ReadBalance,
     /// What becomes of a write while a copy's site is down.
@@ -457,6 +460,7 @@ impl NewTable {
             fragments: None,
             replicas: 1,
             replication: Replication::All,
+            group: BTreeMap::new(),
             read_balance: ReadBalance::RoundRobin,
             on_replica_down: OnReplicaDown::default(),
             cache_ttl: None,

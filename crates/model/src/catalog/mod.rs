@@ -9,6 +9,7 @@ mod apply;
 mod blob;
 mod command;
 mod endpoint;
+mod group;
 mod materialized;
 mod table;
 mod topic;
@@ -18,6 +19,7 @@ pub use apply::choose_name;
 pub use blob::*;
 pub use command::*;
 pub use endpoint::*;
+pub use group::*;
 pub use materialized::*;
 pub use table::*;
 pub use topic::*;
@@ -29,8 +31,8 @@ use std::fmt;
 use std::sync::Arc;
 
 /// The newest version of the catalog's serialised form; a reader refuses a newer one. 2: owners and privileges, which a reader that does not
-/// know them would forget. 3: endpoints, topics, consumers, materialized views, answers that are kept, blobs, services. What is written has the oldest version that can say it: [`Catalog::written_format`].
-pub const CATALOG_FORMAT: u32 = 3;
+/// know them would forget. 3: endpoints, topics, consumers, materialized views, answers that are kept, blobs, services. 4: replica groups. What is written has the oldest version that can say it: [`Catalog::written_format`].
+pub const CATALOG_FORMAT: u32 = 4;
 
 /// Name of the site that a fresh data directory holds.
 pub const DEFAULT_SITE: &str = "main";
@@ -155,6 +157,8 @@ pub enum SiteEngine {
     Postgres,
     /// A MySQL or MariaDB database.
     Mysql,
+    /// A replica group: other sites, which keep the same rows by a replicated log.
+    Quorum,
     /// A bucket of an object store that speaks Amazon's S3. It has no tables.
     S3,
     /// Brokers of Kafka, which keep topics.
@@ -170,6 +174,7 @@ impl SiteEngine {
             SiteEngine::Embedded => "embedded",
             SiteEngine::Postgres => "postgres",
             SiteEngine::Mysql => "mysql",
+            SiteEngine::Quorum => "quorum",
             SiteEngine::S3 => "s3",
             SiteEngine::Kafka => "kafka",
             SiteEngine::Redis => "redis",
@@ -179,7 +184,7 @@ impl SiteEngine {
     /// What its sites keep, if they are services; `None`: tables.
     pub fn keeps(self) -> Option<&'static str> {
         match self {
-            SiteEngine::Embedded | SiteEngine::Postgres | SiteEngine::Mysql => None,
+            SiteEngine::Embedded | SiteEngine::Postgres | SiteEngine::Mysql | SiteEngine::Quorum => None,
             SiteEngine::S3 => Some("blobs"),
             SiteEngine::Kafka => Some("topics"),
             SiteEngine::Redis => Some("answers"),
@@ -254,6 +259,9 @@ impl Catalog {
 
     /// The oldest [format](CATALOG_FORMAT) that can hold it, so that earlier versions can go on with a catalog that has nothing new.
     pub fn written_format(&self) -> u32 {
+        if self.groups().next().is_some() || self.tables.values().any(|t| t.replication == Replication::Quorum) {
+            return 4;
+        }
         let is_early = self.endpoints.is_empty()
             && self.topics.is_empty()
             && self.materialized.is_empty()

@@ -216,6 +216,8 @@ impl Fragment {
 pub enum Replication {
     /// Read one, write all.
     All,
+    /// Its one copy is a replica group, whose members agree by a log.
+    Quorum,
 }
 
 /// Which copy a read goes to.

@@ -26,7 +26,9 @@ impl Catalog {
                 .hint("Name the site: TABLESPACE site OPTIONS (table 'schema.name')."));
         };
         let Some(at) = self.sites.get(site) else { return Err(Error::internal(format!("there is no site {site}"))) };
-        if at.engine == SiteEngine::Embedded {
+        let member = self.stored_at(*site).first().and_then(|member| self.sites.get(member));
+        let engine = member.map_or(at.engine, |member| member.engine);
+        if engine == SiteEngine::Embedded {
             return Err(Error::new(
                 ErrorKind::InvalidParameterValue,
                 format!("site \"{}\" has no tables that could be adopted: it is Atoll's own", at.name),
@@ -46,7 +48,7 @@ impl Catalog {
             ))
             .hint("Adopt first, then ALTER TABLE … ADD FOREIGN KEY, which checks the rows."));
         }
-        let full = full_name(at.engine, name)?;
+        let full = full_name(engine, name)?;
         if let Some(other) = self.adopter(*site, &full) {
             return Err(Error::new(
                 ErrorKind::DuplicateTable,
@@ -59,7 +61,10 @@ impl Catalog {
     /// The fragment that has adopted a site's table.
     fn adopter(&self, site: SiteId, full: &str) -> Option<&str> {
         let mut fragments = self.tables.values().flat_map(|t| &t.fragments);
-        fragments.find(|f| f.adopted.get(&site).is_some_and(|name| name == full)).map(|f| f.name.as_str())
+        let here = self.stored_at(site);
+        let is_it =
+            |(at, name): (&SiteId, &String)| name == full && self.stored_at(*at).iter().any(|s| here.contains(s));
+        fragments.find(|f| f.adopted.iter().any(is_it)).map(|f| f.name.as_str())
     }
 }
 

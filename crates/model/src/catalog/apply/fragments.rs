@@ -76,7 +76,7 @@ impl Catalog {
     }
 
     /// The sites of an allocation; all embedded ones when it names none.
-    fn sites_of(&self, allocation: &Allocation) -> Result<Vec<SiteId>> {
+    pub(super) fn sites_of(&self, allocation: &Allocation) -> Result<Vec<SiteId>> {
         let sites: Vec<SiteId> = if allocation.sites.is_empty() {
             self.sites.values().filter(|s| s.engine == SiteEngine::Embedded).map(|s| s.id).collect()
         } else {
@@ -321,7 +321,7 @@ fn derived_fragment(child: &str, parent: &str, id: FragmentId, of: &Fragment, di
 }
 
 /// The sites of the copies of fragment `at`: round robin, copies at neighbours.
-fn in_turn(sites: &[SiteId], at: usize, replicas: u32) -> Vec<SiteId> {
+pub(super) fn in_turn(sites: &[SiteId], at: usize, replicas: u32) -> Vec<SiteId> {
     sites.iter().cycle().skip(at % sites.len()).take(replicas as usize).copied().collect()
 }
 

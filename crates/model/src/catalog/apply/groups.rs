@@ -1,0 +1,184 @@
+//! The rules of replica groups, and the groups that `replication = 'quorum'` stands for.
+//!
+//! Invariants: the members of a group are sites of one engine, none of them a group; no site stores a fragment twice; a table that was declared with
+//! `replication = 'quorum'` has its copies at groups alone.
+
+use super::fragments::in_turn;
+use super::names;
+use crate::catalog::{
+    Allocation, Catalog, CatalogCommand, GroupOptions, NewFragmentation, NewTable, Replication, Site,
+};
+use crate::{Error, ErrorKind, Result, SiteEngine, SiteId};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Copies of a quorum table that does not say how many.
+const REPLICAS: u32 = 3;
+
+impl Catalog {
+    /// Puts replica groups in the place of the sites that a command names for a quorum table. The answer makes those of them that are not there.
+    ///
+    /// # Errors
+    /// `InvalidParameterValue`: there are too few sites, or options contradict each other; `UndefinedObject`.
+    pub fn allocate_to_groups(&self, command: &mut CatalogCommand) -> Result<Vec<CatalogCommand>> {
+        let mut made = Groups { catalog: self.clone(), commands: vec![] };
+        match command {
+            CatalogCommand::CreateTable(table)
+            | CatalogCommand::CreateTopic { table, .. }
+            | CatalogCommand::CreateMaterialized { table, .. } => made.for_table(table)?,
+            CatalogCommand::CreateFragment { table, fragment } => {
+                let is_quorum = self.table(table).is_some_and(|table| table.replication == Replication::Quorum);
+                let sites = self.sites_named(&fragment.sites)?;
+                if is_quorum && !sites.iter().all(|site| self.is_group(*site)) {
+                    fragment.sites = vec![made.of(&sites, &BTreeMap::new())?];
+                }
+            }
+            _ => {}
+        }
+        Ok(made.commands)
+    }
+
+    fn sites_named(&self, names: &[String]) -> Result<Vec<SiteId>> {
+        names.iter().map(|name| self.site_named(name)).collect()
+    }
+
+    /// Refuses a catalog that breaks an invariant of this file.
+    pub(super) fn check_groups(&self) -> Result<()> {
+        self.groups().try_for_each(|group| self.check_members(group))?;
+        let stored_at: BTreeMap<SiteId, Vec<SiteId>> = self.groups().map(|g| (g.id, self.stored_at(g.id))).collect();
+        for table in self.tables.values() {
+            for fragment in &table.fragments {
+                let plain = fragment.copies().find(|site| !stored_at.contains_key(site));
+                if let (Replication::Quorum, Some(site)) = (table.replication, plain) {
+                    return Err(invalid(format!(
+                        "table \"{}\" has replication = 'quorum', and site \"{}\" is no replica group",
+                        table.name,
+                        self.site_name(site)
+                    ))
+                    .hint("SELECT name FROM atoll.groups shows those that there are."));
+                }
+                let mut seen = BTreeSet::new();
+                let mut stores = fragment.copies().flat_map(|site| stored_at.get(&site).cloned().unwrap_or(vec![site]));
+                if let Some(twice) = stores.find(|site| !seen.insert(*site)) {
+                    return Err(invalid(format!(
+                        "site \"{}\" would store fragment \"{}\" twice",
+                        self.site_name(twice),
+                        fragment.name
+                    ))
+                    .detail("It is a member of a replica group that has a copy.")
+                    .hint(
+                        "Move the fragment by way of a site that is not part of either, or change the group's members.",
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_members(&self, group: &Site) -> Result<()> {
+        let mut members: Vec<&Site> = vec![];
+        for name in GroupOptions::of(&group.options)?.members {
+            let member = &*self.sites[&self.site_named(&name)?];
+            if member.engine == SiteEngine::Quorum {
+                return Err(invalid(format!("site \"{name}\" is a replica group, and cannot be a member of one")));
+            }
+            if let Some(other) = members.iter().find(|other| other.engine != member.engine) {
+                return Err(invalid(format!("members \"{}\" and \"{name}\" are of different engines", other.name))
+                    .detail(
+                        "What one engine takes, another may refuse, and a commit has to be applied at every member.",
+                    ));
+            }
+            if let Some(other) = members.iter().find(|other| other.node().is_some() && other.node() == member.node()) {
+                return Err(invalid(format!("members \"{}\" and \"{name}\" are at the same node", other.name))
+                    .hint("They would fail together: name sites of different nodes."));
+            }
+            members.push(member);
+        }
+        Ok(())
+    }
+
+    /// Refuses to drop a site that a group needs.
+    pub(super) fn check_no_member(&self, name: &str) -> Result<()> {
+        let has = |group: &&Site| group.group().is_some_and(|options| options.members.iter().any(|m| m == name));
+        let Some(group) = self.groups().find(has) else { return Ok(()) };
+        Err(Error::new(
+            ErrorKind::DependentObjects,
+            format!("cannot drop site \"{name}\" because it is a member of replica group \"{}\"", group.name),
+        )
+        .hint(format!("ALTER SITE {} OPTIONS (SET members '…') replaces it.", group.name)))
+    }
+}
+
+/// Groups that are found or made.
+struct Groups {
+    /// With those that were made.
+    catalog: Catalog,
+    commands: Vec<CatalogCommand>,
+}
+
+impl Groups {
+    fn for_table(&mut self, table: &mut NewTable) -> Result<()> {
+        let named = self.catalog.sites_named(&table.sites)?;
+        let lies_at_groups = !named.is_empty() && named.iter().all(|site| self.catalog.is_group(*site));
+        let is_placed = lies_at_groups || matches!(table.fragmentation, NewFragmentation::Derived { .. });
+        let makes_groups = match table.replication {
+            Replication::All => false,
+            Replication::Quorum => !is_placed,
+        };
+        if !makes_groups {
+            let Some(option) = table.group.keys().next() else { return Ok(()) };
+            return Err(invalid(format!(
+                "option \"{option}\" is for the replica groups that replication = 'quorum' makes"
+            ))
+            .hint("Of a group that is there, ALTER SITE changes it."));
+        }
+        let sites = self.catalog.sites_of(&Allocation { sites: named, replicas: 1 })?;
+        let replicas = match (&table.fragmentation, table.replicas) {
+            (NewFragmentation::Copies, _) => sites.len() as u32,
+            (_, 1) => REPLICAS,
+            (_, replicas) => replicas,
+        };
+        if sites.len() < replicas.max(REPLICAS) as usize {
+            let needed = replicas.max(REPLICAS);
+            return Err(invalid(format!(
+                "replication = 'quorum' needs {needed} sites here, there are {}",
+                sites.len()
+            ))
+            .hint("Start more nodes, make sites with CREATE SITE, or name some: WITH (sites = 'm1, m2, m3')."));
+        }
+        let mut groups = vec![];
+        for at in 0..sites.len() {
+            let group = self.of(&in_turn(&sites, at, replicas), &table.group)?;
+            if !groups.contains(&group) {
+                groups.push(group);
+            }
+        }
+        (table.sites, table.replicas) = (groups, 1);
+        table.group.clear();
+        Ok(())
+    }
+
+    /// The name of a group with these members and options.
+    fn of(&mut self, members: &[SiteId], options: &BTreeMap<String, String>) -> Result<String> {
+        let names: Vec<String> = members.iter().map(|member| self.catalog.site_name(*member)).collect();
+        let mut options = options.clone();
+        options.insert(GroupOptions::MEMBERS.to_owned(), GroupOptions::list(names.iter().map(String::as_str)));
+        let unordered = |mut options: GroupOptions| {
+            options.members.sort();
+            options
+        };
+        let wanted = Some(unordered(GroupOptions::of(&options)?));
+        if let Some(found) = self.catalog.groups().find(|group| group.group().map(unordered) == wanted) {
+            return Ok(found.name.clone());
+        }
+        let is_taken = |name: &str| self.catalog.site(name).is_some() || self.catalog.service(name).is_some();
+        let name = names::choose(&names.join("_"), "", "group", is_taken);
+        let command = CatalogCommand::CreateSite { name: name.clone(), engine: SiteEngine::Quorum, options };
+        self.catalog = self.catalog.apply(&command)?;
+        self.commands.push(command);
+        Ok(name)
+    }
+}
+
+fn invalid(message: String) -> Error {
+    Error::new(ErrorKind::InvalidParameterValue, message)
+}

@@ -1,0 +1,192 @@
+//! Replica groups: sites of the engine `quorum`, whose members are other sites.
+//!
+//! Invariant: a group in a catalog has options that [`GroupOptions::of`] reads.
+
+use super::{Catalog, Site, SiteEngine};
+use crate::{Error, ErrorKind, Result, SiteId};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+/// What `OPTIONS (…)` say of a group.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct GroupOptions {
+    /// The names of its members. The first one leads at first.
+    pub members: Vec<String>,
+    /// How many of them commit.
+    pub quorum: Quorum,
+    /// The policy by which a leader is chosen: `seer`, `raft` or `bully`.
+    pub election: String,
+    /// For how long a member may be silent while others answer.
+    pub patience: Duration,
+    /// Bytes of the log that are kept for a member that lags.
+    pub max_log: u64,
+}
+
+/// How many members of a group commit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Quorum {
+    /// More than half of them.
+    Majority,
+    /// One more than may fail: those that answer first.
+    Cabinet {
+        /// How many may fail.
+        failures: usize,
+    },
+}
+
+impl Quorum {
+    /// Its name in SQL.
+    pub fn name(self) -> &'static str {
+        match self {
+            Quorum::Majority => "majority",
+            Quorum::Cabinet { .. } => "cabinet",
+        }
+    }
+
+    /// How many of so many members commit.
+    pub fn size(self, members: usize) -> usize {
+        match self {
+            Quorum::Majority => members / 2 + 1,
+            Quorum::Cabinet { failures } => failures + 1,
+        }
+    }
+}
+
+impl GroupOptions {
+    /// The option that lists the members.
+    pub const MEMBERS: &str = "members";
+    /// How many members a group may have.
+    pub const SIZES: RangeInclusive<usize> = 3..=15;
+    const NAMES: [&str; 6] = [Self::MEMBERS, "quorum", "failures", "election", "patience", "max_log"];
+
+    /// Reads them.
+    ///
+    /// # Errors
+    /// `InvalidParameterValue`, which says what would be right.
+    pub fn of(options: &BTreeMap<String, String>) -> Result<GroupOptions> {
+        if let Some(unknown) = options.keys().find(|option| !Self::NAMES.contains(&option.as_str())) {
+            return Err(invalid(format!("unrecognized site option \"{unknown}\""))
+                .detail(format!("Sites of the engine quorum take the options {}.", Self::NAMES.join(", "))));
+        }
+        let word = |option: &str| options.get(option).map(|value| value.trim().to_lowercase());
+        let members = members(options.get(Self::MEMBERS))?;
+        let election = word("election").unwrap_or_else(|| "seer".to_owned());
+        if !["seer", "raft", "bully"].contains(&election.as_str()) {
+            return Err(wrong("election", &election).detail("Valid values: seer, raft, bully."));
+        }
+        let patience = amount("patience", word("patience"), &[("ms", 1), ("s", 1000)], 100..=60_000, "100ms to 60s")?;
+        let max_log = amount("max_log", word("max_log"), &[("mb", 1), ("gb", 1024)], 1..=1 << 20, "1MB to 1024GB")?;
+        Ok(GroupOptions {
+            quorum: quorum(word("quorum"), word("failures"), members.len())?,
+            members,
+            election,
+            patience: Duration::from_millis(patience.unwrap_or(600)),
+            max_log: max_log.unwrap_or(1024) << 20,
+        })
+    }
+
+    /// The value of the option `members` for these sites.
+    pub fn list<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+        let is_plain = |name: &str| name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_');
+        let written =
+            |name: &str| if is_plain(name) { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) };
+        names.into_iter().map(written).collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// A name in an option's value, folded as an identifier is.
+pub fn name_in_option(name: &str) -> String {
+    let name = name.trim();
+    match name.strip_prefix('"').and_then(|name| name.strip_suffix('"')) {
+        Some(quoted) => quoted.replace("\"\"", "\""),
+        None => name.to_ascii_lowercase(),
+    }
+}
+
+fn members(list: Option<&String>) -> Result<Vec<String>> {
+    let example = "OPTIONS (members 'm1, m2, m3')";
+    let list = list.ok_or_else(|| invalid("a site of the engine quorum needs the option \"members\"").hint(example))?;
+    let names: Vec<String> = list.split(',').map(name_in_option).collect();
+    if names.iter().any(String::is_empty) {
+        return Err(wrong("members", list).hint(example));
+    }
+    if let Some((_, twice)) = names.iter().enumerate().find(|(at, name)| names[..*at].contains(name)) {
+        return Err(invalid(format!("site \"{twice}\" is named more than once")));
+    }
+    if !GroupOptions::SIZES.contains(&names.len()) {
+        let (least, most) = GroupOptions::SIZES.into_inner();
+        return Err(invalid(format!("a replica group has {least} to {most} members, not {}", names.len())).hint(
+            "It takes three for a quorum to be left when one fails. For two copies there is replication = 'all'.",
+        ));
+    }
+    Ok(names)
+}
+
+fn quorum(kind: Option<String>, failures: Option<String>, members: usize) -> Result<Quorum> {
+    match (kind.as_deref(), failures) {
+        (None | Some("majority"), None) => Ok(Quorum::Majority),
+        (Some("cabinet"), None) => Ok(Quorum::Cabinet { failures: 1 }),
+        (None | Some("cabinet"), Some(failures)) => match (failures.parse::<usize>(), (members - 1) / 2) {
+            (Ok(failures), most) if (1..=most).contains(&failures) => Ok(Quorum::Cabinet { failures }),
+            (_, most) => Err(wrong("failures", &failures)
+                .detail(format!("Of {members} members, 1 to {most} may fail: a quorum has to be left."))
+                .hint("For t failures a group needs 2t + 1 members.")),
+        },
+        (Some("majority"), Some(_)) => Err(invalid("the option \"failures\" is for quorum 'cabinet'")
+            .hint("How many failures a majority survives follows from the number of members.")),
+        (Some(other), _) => Err(wrong("quorum", other).detail("Valid values: majority, cabinet.")),
+    }
+}
+
+/// A whole number with a unit, in the first of the units.
+fn amount(
+    option: &str,
+    value: Option<String>,
+    units: &[(&str, u64)],
+    range: RangeInclusive<u64>,
+    in_words: &str,
+) -> Result<Option<u64>> {
+    let Some(value) = value else { return Ok(None) };
+    let read =
+        |(unit, factor): &(&str, u64)| value.strip_suffix(unit)?.trim().parse::<u64>().ok()?.checked_mul(*factor);
+    match units.iter().find_map(read).filter(|amount| range.contains(amount)) {
+        Some(amount) => Ok(Some(amount)),
+        None => Err(wrong(option, &value).detail(format!("Valid values: {in_words}."))),
+    }
+}
+
+fn wrong(option: &str, value: &str) -> Error {
+    invalid(format!("invalid value for option \"{option}\": \"{value}\""))
+}
+
+fn invalid(message: impl Into<std::borrow::Cow<'static, str>>) -> Error {
+    Error::new(ErrorKind::InvalidParameterValue, message)
+}
+
+impl Site {
+    /// Its options, if it is a replica group.
+    pub fn group(&self) -> Option<GroupOptions> {
+        (self.engine == SiteEngine::Quorum).then(|| GroupOptions::of(&self.options).ok()).flatten()
+    }
+}
+
+impl Catalog {
+    /// Whether a site is a replica group.
+    pub fn is_group(&self, site: SiteId) -> bool {
+        self.sites.get(&site).is_some_and(|site| site.engine == SiteEngine::Quorum)
+    }
+
+    /// The replica groups.
+    pub fn groups(&self) -> impl Iterator<Item = &Site> {
+        self.sites.values().map(|site| &**site).filter(|site| site.engine == SiteEngine::Quorum)
+    }
+
+    /// The sites that store what is allocated to this one: the members of a group, in their order; otherwise itself.
+    pub fn stored_at(&self, site: SiteId) -> Vec<SiteId> {
+        match self.sites.get(&site).and_then(|site| site.group()) {
+            Some(group) => group.members.iter().filter_map(|name| Some(self.site(name)?.id)).collect(),
+            None => vec![site],
+        }
+    }
+}
