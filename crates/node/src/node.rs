@@ -27,6 +27,7 @@ use atoll_ports::cluster::{
     Cluster, EndedTransaction, InDoubt, MoveInfo, MoveOrder, NodeInfo, RebalanceOrder, Transaction, TransactionAt,
     TransactionInfo,
 };
+use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{Branch, BranchOptions, FragmentStatistics, Lost, ParticipantId, Site, SiteTable};
 use atoll_ports::verify::Verified;
@@ -165,6 +166,7 @@ impl Node {
             island,
             this: this.clone(),
         });
+        node.drive_groups(&node.definitions.load().catalog);
         node.fit_admission(&node.definitions.load());
         if let Some(lead) = &node.lead {
             lead.is_of(node.this.clone());
@@ -183,6 +185,7 @@ impl Node {
     /// # Errors
     /// Those of writing.
     pub async fn close(&self) -> Result<()> {
+        self.stop_groups();
         self.coordinator.close().await?;
         if self.leads() {
             self.sequences.give_back(self).await?;
@@ -205,6 +208,7 @@ impl Node {
     /// is told so. The node is good for nothing afterwards.
     pub fn abandon(&self) {
         self.coordinator.abandon();
+        self.stop_groups();
         if let Some(term) = &self.term {
             term.end();
         }
@@ -234,6 +238,7 @@ impl Node {
                 tracing::error!(site = site.name, %error, "an altered site could not be opened; it is reached as before");
             }
         }
+        self.drive_groups(&definitions.catalog);
         self.fit_admission(&definitions);
         let sites = definitions.sites.values();
         self.coordinator.catalog_changed(sites.filter_map(|site| self.participant(site.id).ok()));
@@ -253,7 +258,12 @@ impl Node {
 
     /// Whether rows of an earlier copy of a fragment are yet to be removed from a site.
     pub(crate) fn is_being_purged(&self, site: SiteId, fragment: FragmentId) -> bool {
-        self.purges.lock().iter().any(|pending| pending.purge == (site, fragment))
+        let purged = self.purges.lock().iter().filter(|p| p.purge.1 == fragment).map(|p| p.purge.0).collect::<Vec<_>>();
+        let catalog = self.definitions.load();
+        // Members of a group store its copies.
+        purged
+            .into_iter()
+            .any(|other| catalog.stored_at(other).iter().any(|store| catalog.stored_at(site).contains(store)))
     }
 
     pub(crate) fn handle(&self) -> Arc<Node> {
@@ -286,6 +296,12 @@ impl Node {
 impl Journal for Node {
     async fn open(&self) -> Result<Arc<dyn Branch>> {
         self.home_branch().await
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.stop_groups();
     }
 }
 
@@ -373,6 +389,14 @@ impl Cluster for Node {
         }
     }
 
+    async fn groups(&self) -> Vec<GroupInfo> {
+        self.all_groups().await
+    }
+
+    async fn elect(&self, group: &str, policy: Option<&str>) -> Result<GroupElection> {
+        self.elect_at(group, policy).await
+    }
+
     async fn add_node(&self, address: &str) -> Result<()> {
         let term = self.term.as_ref().ok_or_else(copies::alone)?;
         term.links().add(address).await
@@ -383,7 +407,10 @@ impl Cluster for Node {
     }
 
     async fn set_aside(&self, site: SiteId) -> Result<()> {
+        let definitions = self.definitions.load_full();
         match self.follows() {
+            // It has lost its leader, and finds another one by itself.
+            _ if definitions.is_group(site) && !definitions.can_set_behind(site, false) => Ok(()),
             Some(term) => term.ask_lead(&Question::SetAside(site)).await,
             None => copies::set_aside(self, site).await,
         }

@@ -1,5 +1,6 @@
 //! The sites that this node reaches, opened by whoever wires it.
 
+use crate::groups::GroupSite;
 use crate::island::Remains;
 use crate::term::Links;
 use crate::written::Written;
@@ -21,7 +22,7 @@ const REFUSAL: Duration = Duration::from_secs(1);
 
 /// What a node finds around it. The only place that knows concrete engines is the one that implements it.
 pub trait Environment: Send + Sync {
-    /// Opens a site: an embedded one is created at the first time. `run`: of this node, for sites of other nodes to know.
+    /// Opens a site: an embedded one is created at the first time, and a replica group is reached at the node that leads, which does not ask for it. `run`: of this node, for sites of other nodes to know.
     ///
     /// # Errors
     /// `SiteUnavailable`, `Io`, or whatever the engine reports.
@@ -73,11 +74,13 @@ pub(crate) struct Sites {
     /// This run of this node, once it is known.
     run: AtomicU32,
     open: RwLock<HashMap<SiteId, OpenSite>>,
+    /// Those among them that are replica groups which this node drives.
+    groups: RwLock<BTreeMap<SiteId, Arc<GroupSite>>>,
 }
 
 impl Sites {
     pub(crate) fn new(around: Box<dyn Environment>) -> Self {
-        Sites { around, run: AtomicU32::new(0), open: RwLock::default() }
+        Sites { around, run: AtomicU32::new(0), open: RwLock::default(), groups: RwLock::default() }
     }
 
     /// This run has this number, in all that is asked of other nodes' sites.
@@ -85,13 +88,28 @@ impl Sites {
         self.run.store(run, Ordering::Relaxed);
     }
 
-    fn open_by(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
+    /// A site with connections of its own; but of a replica group there is one.
+    pub(crate) fn open_by(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
+        let leads = || self.links().is_none_or(|links| links.lead() == links.me()) && self.island().is_none();
+        if definition.engine == SiteEngine::Quorum && leads() {
+            return Ok(self.groups.write().entry(definition.id).or_insert_with(|| GroupSite::new(definition)).clone());
+        }
         self.around.open(definition, self.run.load(Ordering::Relaxed))
     }
 
     /// Where the node's own values are: at this site, unless the environment has a better place.
     pub(crate) fn home(&self, first: &Definition) -> Result<Arc<dyn Site>> {
         self.around.home().map_or_else(|| self.ensure(first), Ok)
+    }
+
+    /// The replica groups that this node drives, has driven, or is about to.
+    pub(crate) fn groups(&self) -> BTreeMap<SiteId, Arc<GroupSite>> {
+        self.groups.read().clone()
+    }
+
+    /// One of them.
+    pub(crate) fn group(&self, id: SiteId) -> Option<Arc<GroupSite>> {
+        self.groups.read().get(&id).cloned()
     }
 
     pub(crate) fn links(&self) -> Option<Arc<dyn Links>> {
@@ -105,7 +123,8 @@ impl Sites {
     /// Has databases take nothing more from runs of nodes that are over.
     pub(crate) async fn refuse(&self, lost: Lost) {
         let open: Vec<OpenSite> = self.open.read().values().cloned().collect();
-        let databases = open.into_iter().filter(|open| open.definition.engine != SiteEngine::Embedded);
+        let databases =
+            open.into_iter().filter(|open| matches!(open.definition.engine, SiteEngine::Postgres | SiteEngine::Mysql));
         join_all(databases.map(async |OpenSite { site, definition, .. }| {
             if let Err(error) = refuse_at(&*site, lost).await {
                 let site = &definition.name;

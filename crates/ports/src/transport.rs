@@ -61,6 +61,8 @@ pub enum Service {
     Timestamps,
     /// The way to a third node, for one that does not reach it.
     Detours,
+    /// Replica groups that the node drives.
+    Groups,
 }
 
 impl Service {
@@ -72,6 +74,7 @@ impl Service {
         Service::Transactions,
         Service::Timestamps,
         Service::Detours,
+        Service::Groups,
     ];
 
     /// Its name on the wire: never changed.
@@ -83,6 +86,7 @@ impl Service {
             Service::Transactions => "transactions",
             Service::Timestamps => "timestamps",
             Service::Detours => "detours",
+            Service::Groups => "groups",
         }
     }
 

@@ -13,6 +13,7 @@ use atoll_ports::cluster::{
     Cluster, EndedTransaction, InDoubt, MoveInfo, MoveOrder, NodeInfo, RebalanceOrder, Transaction, TransactionAt,
     TransactionInfo,
 };
+use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{BranchOptions, FragmentStatistics, SiteTable};
 use atoll_ports::verify::Verified;
@@ -99,6 +100,14 @@ impl Cluster for Current {
 
     async fn moves(&self) -> Vec<MoveInfo> {
         self.node().moves().await
+    }
+
+    async fn groups(&self) -> Vec<GroupInfo> {
+        self.node().groups().await
+    }
+
+    async fn elect(&self, group: &str, policy: Option<&str>) -> Result<GroupElection> {
+        self.node().elect(group, policy).await
     }
 
     async fn add_node(&self, address: &str) -> Result<()> {

@@ -95,7 +95,9 @@ impl Links for TermLinks {
     }
 
     async fn admit_only(&self, runs: &[Incarnation], up_to: u32) -> Result<()> {
-        self.here.sites.learn(&Runs::new(up_to, runs.iter().map(|run| run.run)), self.epoch).await
+        let runs = Runs::new(up_to, runs.iter().map(|who| who.run));
+        self.here.group_sites.learn(&runs, self.epoch).await?;
+        self.here.sites.learn(&runs, self.epoch).await
     }
 
     async fn add(&self, address: &str) -> Result<()> {

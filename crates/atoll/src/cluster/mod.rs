@@ -6,6 +6,7 @@
 //! Invariant: whoever leads does so in an epoch, and each place that is changed in it has admitted that epoch before.
 
 mod current;
+mod groups;
 mod island;
 mod links;
 mod missing;
@@ -128,9 +129,12 @@ async fn begin(
     let workspace = wiring::workspace(config)?;
     let [membership, transactions, timestamps] = std::array::from_fn(|_| Arc::new(Changing::default()));
     let sites = SiteServer::new(Arc::new(Sites { engine: engine.clone(), workspace: workspace.clone() }));
+    let groups = groups::Groups::new(workspace.clone());
+    let group_sites = SiteServer::new(groups.clone());
     let answerers = Answerers::default()
         .with(Service::Consensus, consensus.clone())
         .with(Service::Sites, sites.clone())
+        .with(Service::Groups, group_sites.clone())
         .with(Service::Membership, membership.clone())
         .with(Service::Transactions, transactions.clone())
         .with(Service::Timestamps, timestamps.clone());
@@ -179,6 +183,8 @@ async fn begin(
         members: members.clone(),
         coordination: coordination.clone(),
         sites,
+        groups,
+        group_sites,
         timestamps: clock.clone(),
         sessions: parking_lot::Mutex::default(),
         answering: transactions,

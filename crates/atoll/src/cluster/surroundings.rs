@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use atoll_adapters::site::Owner;
-use atoll_adapters::site::remote::{Caller, Pace, RemoteNode};
+use atoll_adapters::site::remote::{Caller, Pace, RemoteNode, Target};
 use atoll_model::{NodeId, Result, Site as Definition, SiteEngine};
 use atoll_node::{Environment, Links};
 use atoll_peers::consensus::Registry;
@@ -32,35 +32,32 @@ impl Surroundings {
     }
 
     fn remote(&self, node: NodeId, run: u32) -> Arc<RemoteNode> {
-        let make = || {
-            let TermLinks { here, epoch, .. } = &*self.links;
-            let (consensus, caller) = (here.consensus.clone(), Caller { epoch: *epoch, run });
-            let address = move || consensus.address(node);
-            let terms = here.clone();
-            // When all nodes are told to stop, some are gone before their goodbye is heard.
-            let has_left = move || {
-                terms.is_ending.load(Ordering::Relaxed) || terms.members.is_over() || terms.members.has_left(node)
-            };
-            RemoteNode::new(
-                here.transport.clone(),
-                address,
-                has_left,
-                participant(node),
-                caller,
-                Pace::default(),
-                here.sites.runs(),
-            )
-        };
-        self.remotes.lock().entry(node).or_insert_with(make).clone()
+        self.remotes
+            .lock()
+            .entry(node)
+            .or_insert_with(|| self.reach(node, Target::Sites(participant(node)), run))
+            .clone()
+    }
+
+    fn reach(&self, node: NodeId, target: Target, run: u32) -> Arc<RemoteNode> {
+        let TermLinks { here, epoch, .. } = &*self.links;
+        let (consensus, caller) = (here.consensus.clone(), Caller { epoch: *epoch, run });
+        let address = move || consensus.address(node);
+        let terms = here.clone();
+        // When all nodes are told to stop, some are gone before their goodbye is heard.
+        let has_left =
+            move || terms.is_ending.load(Ordering::Relaxed) || terms.members.is_over() || terms.members.has_left(node);
+        RemoteNode::new(here.transport.clone(), address, has_left, target, caller, Pace::default(), here.sites.runs())
     }
 }
 
 impl Environment for Surroundings {
     fn open(&self, site: &Definition, run: u32) -> Result<Arc<dyn Site>> {
-        let TermLinks { here, epoch, .. } = &*self.links;
+        let TermLinks { here, epoch, lead, .. } = &*self.links;
         match (site.engine, site.node()) {
             (SiteEngine::Embedded, Some(node)) if node != here.me => Ok(self.remote(node, run).site(site.id)),
             (SiteEngine::Embedded, _) => here.engine.site_in(site.id, *epoch),
+            (SiteEngine::Quorum, _) => Ok(self.reach(*lead, Target::Group(site.id), run).site(site.id)),
             _ => {
                 let owner = here.consensus.cluster().map(|cluster| Owner::new(cluster, run));
                 atoll_adapters::site::open_database(site, owner)

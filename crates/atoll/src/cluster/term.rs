@@ -64,6 +64,9 @@ pub struct Terms {
     pub(super) timestamps: Arc<ClusterTimestamps>,
     /// This node's embedded sites, as others use them.
     pub(super) sites: Arc<SiteServer>,
+    /// The replica groups that it drives, and how others use them.
+    pub(super) groups: Arc<super::groups::Groups>,
+    pub(super) group_sites: Arc<SiteServer>,
     /// What sessions are opened at, since the first term.
     pub(super) sessions: Mutex<Option<Sessions>>,
     /// Who answers others that run transactions in the same term.
@@ -174,6 +177,7 @@ impl Terms {
         self.engine.admit(epoch).await?;
         let links = TermLinks { here: self.clone(), lead, epoch, writer: Consensus::draw_run() };
         let node = Node::open(Box::new(Surroundings::new(links))).await?;
+        self.groups.are_of(epoch, &node);
         self.answering.is(node.clone());
         let database = self.database(&node);
         let upkeep = (lead == self.me).then(|| tokio::spawn(upkeep(self.clone(), node.clone())));

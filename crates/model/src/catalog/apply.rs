@@ -43,7 +43,7 @@ impl Catalog {
         next.change(command)?;
         next.check_copies_complete(self)?;
         next.check_topics_at_brokers(self)?;
-        next.check_groups()?;
+        next.check_groups(self)?;
         next.forget_comments();
         next.forget_access();
         next.format = next.written_format();

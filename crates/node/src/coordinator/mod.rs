@@ -180,7 +180,7 @@ impl Coordinator {
 
     /// Whether the reads of a transaction have to fit each other, and show all that was committed.
     pub(crate) fn guards_reads(&self, options: &BranchOptions) -> bool {
-        !self.is_alone() && options.read_consistency == ReadConsistency::Cluster
+        !self.is_alone() && options.read_consistency != ReadConsistency::Site
     }
 
     /// Whether a participant is the one with the decision log.

@@ -58,6 +58,8 @@ impl Answerer for Node {
                 self.advisory.give(who, &locks);
                 wire::encode(epoch, &())
             }
+            Question::Groups => wire::encode(epoch, &self.groups().await),
+            Question::Elect(group, policy) => wire::encode(epoch, &self.elect(&group, policy.as_deref()).await?),
             Question::Position(sequence) => wire::encode(epoch, &self.sequence_position(sequence).await?),
         }
         .inspect_err(|error| tracing::debug!(node = %from, %error, "a question of another node"))

@@ -308,7 +308,7 @@ async fn inherit(node: &Node, who: Incarnation) -> Result<()> {
     let stored = persist::catalog(&*branch)?;
     if let Some(catalog) = stored.filter(|stored| stored.version > node.definitions.load().version) {
         let mut dropped = purge::stored(&*branch)?;
-        dropped.retain(|(site, fragment)| !node.is_being_purged(*site, *fragment));
+        dropped.retain(|purge| node.purges.lock().iter().all(|pending| pending.purge != *purge));
         node.follow(catalog, dropped.clone());
         node.tell_catalog(&node.definitions.load_full(), dropped).await;
     }

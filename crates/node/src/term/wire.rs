@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// The newest version of this format, and the first one.
-const VERSION: u8 = 4;
+const VERSION: u8 = 5;
 const FIRST: u8 = 1;
 
 /// What a lock between nodes is about.
@@ -126,6 +126,10 @@ pub(crate) enum Question {
     TakeAdvisory(Incarnation, AdvisoryLock),
     /// `()`: advisory locks of this run are given back.
     GiveAdvisory(Incarnation, Vec<AdvisoryLock>),
+    /// `Vec<GroupInfo>`: the replica groups that this node drives.
+    Groups,
+    /// `GroupElection`: of a group's leader, by a policy.
+    Elect(String, Option<String>),
 }
 
 impl Question {
@@ -135,6 +139,7 @@ impl Question {
             Question::FitTogether { .. } | Question::Shares => 2,
             Question::Stamps => 3,
             Question::TakeAdvisory(..) | Question::GiveAdvisory(..) => 4,
+            Question::Groups | Question::Elect(..) => 5,
             _ => FIRST,
         }
     }
@@ -221,6 +226,8 @@ mod tests {
             question(9, &Question::Stamps),
             question(9, &Question::TakeAdvisory(who, advisory)),
             question(9, &Question::GiveAdvisory(who, vec![advisory])),
+            question(9, &Question::Groups),
+            question(9, &Question::Elect("g".to_owned(), None)),
             encode(9, &Opening::Enter { writer: 6 }),
             encode(9, &Opening::Read(participants())),
             encode(9, &Said::Wants(Resource::Table(table), Mode::Exclusive)),

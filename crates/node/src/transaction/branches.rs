@@ -2,7 +2,7 @@
 
 use super::Txn;
 use crate::sites::OpenSite;
-use atoll_model::{Error, ErrorKind, ReadBalance, RelationId, Result, SiteId, Table, Value};
+use atoll_model::{Error, ErrorKind, ReadBalance, RelationId, Result, SiteEngine, SiteId, Table, Value};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
@@ -45,7 +45,7 @@ impl Txn {
         {
             self.admit(capacity.patience, false).await?;
         }
-        let branch = open.site.begin(self.options).await?;
+        let branch = open.site.begin(self.options_at(&*open.site)).await?;
         let mut state = self.state.lock();
         if state.finished {
             return Err(ended());
@@ -158,7 +158,7 @@ impl Txn {
         let (table, at) = (fragment.table.clone(), fragment.at);
         let serves = move |txn: &Txn| txn.check_serves(&table, at, site);
         let batches = self.read_at(&open, serves, move |branch| branch.scan(&replica, request))?;
-        if fragment.table.fragments[fragment.at].replicas.len() == 1 {
+        if fragment.table.fragments[fragment.at].replicas.len() == 1 && open.site.engine() != SiteEngine::Quorum {
             return Ok((site, batches));
         }
         Ok((site, self.followed(&open, batches)))

@@ -4,7 +4,7 @@
 //! newest committed catalog; the tables that it changes are locked exclusively, so no row is written by an outdated definition.
 
 use super::placement::Describe;
-use super::{State, Txn};
+use super::{State, Txn, groups};
 use crate::admission::HURRY;
 use crate::definitions::Definitions;
 use crate::gates::Request;
@@ -78,7 +78,11 @@ impl Ddl {
         let catalog = &self.current.catalog;
         persist::write(branch, CATALOG, catalog.written_format(), &**catalog)?;
         let kept: BTreeSet<Purge> = copies(&self.current).collect();
-        let dropped: Vec<Purge> = copies(&self.base).filter(|copy| !kept.contains(copy)).collect();
+        let mut dropped: Vec<Purge> = copies(&self.base).filter(|copy| !kept.contains(copy)).collect();
+        dropped.extend(groups::purges_at_members(node, &self.base, catalog, &dropped));
+        for group in self.base.groups().filter(|group| !catalog.is_group(group.id)) {
+            persist::remove(branch, &persist::group(group.id))?;
+        }
         if !dropped.is_empty() {
             // The branch's snapshot may be older than the last change of the list; whoever changed it held the DDL lock.
             let newest = node.home_branch().await?;
@@ -141,10 +145,10 @@ fn missing(catalog: &Catalog, site: SiteId, error: Error) -> Error {
     }
 }
 
-/// All copies of all fragments that Atoll has made: what it has adopted, it never purges.
+/// All copies of all fragments that Atoll has made: what it has adopted, it never purges. Of those, a replica group still has to forget that it has them.
 fn copies(catalog: &Catalog) -> impl Iterator<Item = Purge> {
-    let made = |f: &Fragment| {
-        let (id, sites) = (f.id, f.copies().filter(|site| !f.adopted.contains_key(site)));
+    let made = move |f: &Fragment| {
+        let (id, sites) = (f.id, f.copies().filter(|site| !f.adopted.contains_key(site) || catalog.is_group(*site)));
         sites.map(|site| (site, id)).collect::<Vec<_>>()
     };
     catalog.tables.values().flat_map(move |t| t.fragments.iter().flat_map(made))
@@ -158,10 +162,14 @@ impl Txn {
                 "cannot change the catalog in a read-only transaction",
             ));
         }
+        self.make_groups(&command).await?;
         let ddl = self.ddl().await?;
         let mut base = (*ddl.current.catalog).clone();
         base.next_id = base.next_id.max(self.node.next_object.load(Ordering::Relaxed));
-        let command = self.node.sites.settled(command, &base)?;
+        let mut command = self.node.sites.settled(command, &base)?;
+        if !base.allocate_to_groups(&mut command)?.is_empty() {
+            return Err(groups::uncommitted());
+        }
         let next = base.apply(&command)?;
         self.node.next_object.fetch_max(next.next_id, Ordering::Relaxed);
         if let Some(term) = &self.node.term {
@@ -174,6 +182,7 @@ impl Txn {
             self.node.sites.create(site)?;
         }
         self.try_altered_sites(&ddl.current, &next).await?;
+        self.check_groups(&ddl.current, &next).await?;
         let next = Arc::new(next);
         self.define_copies(&ddl.current, &next).await?;
         self.take_adopted(&ddl.current, &next, &command).await?;
@@ -330,7 +339,10 @@ impl Txn {
                     if known.is_some_and(|old| old.same_but_for_copies(table)) {
                         continue;
                     }
-                    if self.node.is_being_purged(site, fragment.id) {
+                    if next.is_group(site) && !self.node.definitions.load().is_group(site) {
+                        return Err(groups::uncommitted());
+                    }
+                    if known.is_none() && self.node.is_being_purged(site, fragment.id) {
                         return Err(Error::new(
                             ErrorKind::NotInPrerequisiteState,
                             format!("an earlier copy of fragment \"{}\" is still being removed there", fragment.name),

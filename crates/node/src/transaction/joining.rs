@@ -126,6 +126,10 @@ impl Txn {
     pub(super) fn noting_loss<T>(&self, site: SiteId, outcome: Result<T>) -> Result<T> {
         let Err(error) = outcome else { return outcome };
         let definitions = self.definitions();
+        if error.kind() == ErrorKind::SerializationFailure && definitions.is_group(site) {
+            // Its leader may be lost: the next one can do it.
+            self.state.lock().lost = Some(site);
+        }
         if error.kind() != ErrorKind::SiteUnavailable || !definitions.can_set_behind(site, false) {
             return Err(error);
         }

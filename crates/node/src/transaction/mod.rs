@@ -10,6 +10,7 @@ mod commit;
 mod ddl;
 mod deferred;
 mod foreign;
+mod groups;
 mod joining;
 mod misplaced;
 mod outgoing;

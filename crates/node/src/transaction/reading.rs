@@ -14,7 +14,7 @@ use super::{State, Txn};
 use crate::coordinator::{Moment, torn};
 use atoll_model::{Error, Result, Row, SiteId, Value};
 use atoll_ports::cluster::FragmentRef;
-use atoll_ports::site::{Branch, Isolation, ParticipantId, Replica, Site};
+use atoll_ports::site::{Branch, Isolation, ParticipantId, ReadConsistency, Replica, Site};
 use futures::future::try_join_all;
 use std::sync::Arc;
 
@@ -106,7 +106,9 @@ impl Txn {
         }
         let replica = self.replica_for_read(fragment)?;
         let site = self.node.sites.get(replica.site)?.site;
-        if self.node.coordinator.is_home(site.participant()) {
+        if self.node.coordinator.is_home(site.participant())
+            || self.options_at(&*site).read_consistency == ReadConsistency::Follower
+        {
             return Ok(None);
         }
         let branch = self.open_branch(site.participant())?;

@@ -12,7 +12,7 @@ impl Txn {
     /// Connects to sites whose options a command changes.
     pub(super) async fn try_altered_sites(&self, before: &Definitions, next: &Catalog) -> Result<()> {
         for (id, site) in &next.sites {
-            if before.sites.get(id).is_some_and(|old| old.options != site.options) {
+            if before.sites.get(id).is_some_and(|old| old.options != site.options) && !next.is_group(*id) {
                 self.try_site(site, next).await?;
             }
         }

@@ -279,7 +279,7 @@ impl LockOwner {
 
     /// The epoch that it belongs to.
     pub(crate) fn epoch(&self) -> u64 {
-        self.holder.run
+        self.holder.epoch
     }
 
     /// The owners for whom it waits now.
@@ -479,7 +479,7 @@ impl LockOwner {
             return Err(finished());
         }
         let newest = self.table.epoch();
-        if is_over(self.holder.run, newest) { Err(coordinator_changed(self.holder.run, newest)) } else { Ok(()) }
+        if is_over(self.holder.epoch, newest) { Err(coordinator_changed(self.holder.epoch, newest)) } else { Ok(()) }
     }
 
     /// Lets it have no more locks.

@@ -59,7 +59,12 @@ impl Known {
     /// A copy of the table, with the definition if the node needs it.
     pub(super) fn at(&self, replica: &Replica, node: &Peer) -> At {
         let told = self.told.load(Ordering::Relaxed);
-        let definition = if told { Definition::None } else { Definition::new(&self.table, node.understands()) };
+        let definition = match told {
+            true => Definition::None,
+            // A group's members may be servers, which need to know what is adopted, and what a fragment confines.
+            false if node.is_for_groups() => Definition::Stored(Box::new((*self.table).clone())),
+            false => Definition::new(&self.table, node.understands()),
+        };
         At { site: replica.site, fragment: replica.fragment, table: self.number, definition }
     }
 

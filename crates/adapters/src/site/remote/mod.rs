@@ -1,4 +1,4 @@
-//! The embedded sites of another node.
+//! The embedded sites of another node, and the replica groups that it drives.
 //!
 //! | module | what it knows |
 //! |---|---|
@@ -34,7 +34,7 @@ use atoll_ports::site::{
     Branch, BranchOptions, Finished, FragmentStatistics, Lost, ParticipantId, PreparedBranch, PreparedName, Replica,
     Site,
 };
-use atoll_ports::transport::Transport;
+use atoll_ports::transport::{Service, Transport};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use std::borrow::Cow;
@@ -73,7 +73,22 @@ pub struct Caller {
     pub run: u32,
 }
 
-/// Another node's embedded sites, which are one participant.
+/// What is reached at another node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Target {
+    /// Its embedded sites, which are this participant.
+    Sites(ParticipantId),
+    /// A replica group, which is a participant of its own.
+    Group(SiteId),
+}
+
+impl From<ParticipantId> for Target {
+    fn from(participant: ParticipantId) -> Target {
+        Target::Sites(participant)
+    }
+}
+
+/// One participant at another node.
 pub struct RemoteNode {
     participant: ParticipantId,
     peer: Arc<Peer>,
@@ -107,15 +122,19 @@ impl RemoteNode {
         transport: Arc<dyn Transport>,
         address: impl Fn() -> Option<String> + Send + Sync + 'static,
         has_left: impl Fn() -> bool + Send + Sync + 'static,
-        participant: ParticipantId,
+        target: impl Into<Target>,
         caller: Caller,
         pace: Pace,
         runs: watch::Receiver<Runs>,
     ) -> Arc<Self> {
+        let (service, participant) = match target.into() {
+            Target::Sites(participant) => (Service::Sites, participant),
+            Target::Group(group) => (Service::Groups, ParticipantId(group.0)),
+        };
         let sender = Sender { version: wire::FIRST, epoch: caller.epoch, run: caller.run };
         Arc::new(RemoteNode {
             participant,
-            peer: Peer::new(transport, Box::new(address), Box::new(has_left), sender, pace, runs),
+            peer: Peer::new(transport, service, Box::new(address), Box::new(has_left), sender, pace, runs),
             beside: Nearby::default(),
             reads: Batcher::default(),
             statistics: Statistics::default(),
@@ -209,7 +228,7 @@ impl Site for RemoteSite {
     }
 
     fn engine(&self) -> SiteEngine {
-        SiteEngine::Embedded
+        if self.node.peer.is_for_groups() { SiteEngine::Quorum } else { SiteEngine::Embedded }
     }
 
     fn participant(&self) -> ParticipantId {

@@ -50,6 +50,8 @@ pub(super) type Farewell = Box<dyn Fn() -> bool + Send + Sync>;
 /// A node, as conversations with it see it.
 pub(super) struct Peer {
     transport: Arc<dyn Transport>,
+    /// Who answers there.
+    service: Service,
     address: Address,
     has_left: Farewell,
     /// In whose name it is spoken to the node.
@@ -77,6 +79,7 @@ pub(super) struct Peer {
 impl Peer {
     pub(super) fn new(
         transport: Arc<dyn Transport>,
+        service: Service,
         address: Address,
         has_left: Farewell,
         sender: Sender,
@@ -86,6 +89,7 @@ impl Peer {
         let doubt = Arc::new(Notify::new());
         let peer = Arc::new(Peer {
             transport,
+            service,
             address,
             has_left,
             sender,
@@ -103,6 +107,11 @@ impl Peer {
         });
         tokio::spawn(attend(Arc::downgrade(&peer), doubt, runs));
         peer
+    }
+
+    /// Whether it is asked for replica groups, and not for its embedded sites.
+    pub(super) fn is_for_groups(&self) -> bool {
+        self.service == Service::Groups
     }
 
     pub(super) fn round_trip(&self) -> Option<Duration> {
@@ -145,7 +154,7 @@ impl Peer {
     /// `SiteUnavailable`: nothing has reached the node.
     pub(super) async fn converse(&self, opening: Bytes) -> Result<Conversation> {
         self.check()?;
-        let begun = self.transport.converse(&self.address()?, Service::Sites, opening).await;
+        let begun = self.transport.converse(&self.address()?, self.service, opening).await;
         begun.map_err(|failure| self.found(failure.error()))
     }
 
@@ -208,7 +217,7 @@ impl Peer {
         wire::write(&*self.runs.borrow(), &mut question)?;
         let (address, patience) = (self.address()?, self.pace.patience.min(ANSWER));
         let began = Instant::now();
-        let asked = self.transport.ask(&address, Service::Sites, question.into(), patience).await;
+        let asked = self.transport.ask(&address, self.service, question.into(), patience).await;
         let answer = asked.map_err(Failure::error)?;
         let micros = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.round_trip.store(micros.max(1), Ordering::Relaxed);

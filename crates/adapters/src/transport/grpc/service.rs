@@ -60,7 +60,7 @@ impl Answering {
             Call::Ask => {
                 let answering = async move { answerer.answer(from, opening).await };
                 let answer = match service {
-                    Service::Sites => ToItsEnd::new(answering).await?,
+                    Service::Sites | Service::Groups => ToItsEnd::new(answering).await?,
                     _ => self.workers.spawn(answering).await.unwrap_or_else(|panic| Err(panicked(&panic)))?,
                 };
                 bounded(service, &answer)?;

@@ -42,8 +42,10 @@ impl Catalog {
     }
 
     /// Refuses a catalog that breaks an invariant of this file.
-    pub(super) fn check_groups(&self) -> Result<()> {
-        self.groups().try_for_each(|group| self.check_members(group))?;
+    pub(super) fn check_groups(&self, before: &Catalog) -> Result<()> {
+        // Not the others: the embedded members of a process are at one node when that becomes a cluster.
+        let is_changed = |group: &&Site| before.sites.get(&group.id).is_none_or(|old| old.options != group.options);
+        self.groups().filter(is_changed).try_for_each(|group| self.check_members(group))?;
         let stored_at: BTreeMap<SiteId, Vec<SiteId>> = self.groups().map(|g| (g.id, self.stored_at(g.id))).collect();
         for table in self.tables.values() {
             for fragment in &table.fragments {

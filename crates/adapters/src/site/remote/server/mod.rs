@@ -45,7 +45,7 @@ pub trait Host: Send + Sync {
     /// `CoordinatorChanged`: a newer one was admitted before.
     async fn admit(&self, epoch: u64) -> Result<()>;
 
-    /// A site, to be used in an epoch that was admitted. Tables come to it without their lists of fragments.
+    /// A site, to be used in an epoch that was admitted. Tables come to an embedded one without their lists of fragments.
     ///
     /// # Errors
     /// `CoordinatorChanged`; those of opening it.

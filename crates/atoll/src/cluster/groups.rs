@@ -1,0 +1,54 @@
+//! The replica groups that this node drives while it leads, for other nodes.
+//!
+//! Invariant: a group is given out in the epoch in which this node leads, and in no other.
+
+use std::sync::{Arc, Weak};
+
+use async_trait::async_trait;
+use atoll_adapters::site::remote::Host;
+use atoll_model::{Error, ErrorKind, Result, SiteId};
+use atoll_node::Node;
+use atoll_ports::query::SiteQuery;
+use atoll_ports::session::BatchStream;
+use atoll_ports::site::{Branch, Replica, Site};
+use atoll_query::Workspace;
+use parking_lot::RwLock;
+
+/// The groups.
+pub struct Groups {
+    /// The last term that this node has taken part in, and its part.
+    term: RwLock<(u64, Weak<Node>)>,
+    workspace: Workspace,
+}
+
+impl Groups {
+    pub fn new(workspace: Workspace) -> Arc<Groups> {
+        Arc::new(Groups { term: RwLock::default(), workspace })
+    }
+
+    /// A term has begun.
+    pub fn are_of(&self, epoch: u64, node: &Arc<Node>) {
+        *self.term.write() = (epoch, Arc::downgrade(node));
+    }
+}
+
+#[async_trait]
+impl Host for Groups {
+    /// Groups end with the term of their driver, and are fenced at their members.
+    async fn admit(&self, _: u64) -> Result<()> {
+        Ok(())
+    }
+
+    fn site(&self, id: SiteId, epoch: u64) -> Result<Arc<dyn Site>> {
+        let (now, node) = &*self.term.read();
+        let over = || Error::new(ErrorKind::CoordinatorChanged, "another node drives the replica groups now");
+        node.upgrade().filter(|_| *now == epoch).ok_or_else(over)?.group(id)
+    }
+
+    async fn query(&self, branch: &Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream> {
+        let epoch = self.term.read().0;
+        let size =
+            |at: &Replica| self.site(at.site, epoch).map(|site| site.statistics(at.fragment)).unwrap_or_default();
+        self.workspace.answer(branch, &query, size).await
+    }
+}

@@ -1,0 +1,170 @@
+//! Has a member's rows follow the log.
+//!
+//! Entries that the member has run as the leader are in already if their marks are there; then only the marks are deleted. That is all there is to do at the
+//! leader, and it is how one that was deposed finds out which of its commits have come through.
+//!
+//! Invariant: rows, marks and how far the member has applied change in one transaction, so each entry has its effect exactly once.
+
+use super::driver::{Driver, State};
+use super::entry::{Batch, Entry, Mark};
+use super::member::Member;
+use super::replay::{Copies, Replay};
+use super::store::Applied;
+use atoll_model::{Error, ErrorKind, Result};
+use atoll_ports::site::Branch;
+use atoll_protocol::group::Progress;
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// How long batches gather while nobody waits for them: each round costs the member a flush.
+const GATHER: Duration = Duration::from_millis(40);
+/// Before what has failed is tried again.
+const RETRY: Duration = Duration::from_millis(100);
+/// How often the protocol hears of checkpoints, each of which is followed by a trim.
+const CHECKPOINTS: Duration = Duration::from_secs(1);
+
+/// Applies batches as they are committed. It does not end.
+pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
+    loop {
+        let Err(error) = follow(&driver, &member).await;
+        if error.kind() == ErrorKind::SiteUnavailable {
+            member.suspected.notify_one();
+        }
+        // A transaction of an earlier leader was still under way, and has come through.
+        if !matches!(error.kind(), ErrorKind::SerializationFailure | ErrorKind::UniqueViolation) {
+            driver.change(|state| complain(&driver, state, &member, error));
+        }
+        sleep(RETRY).await;
+    }
+}
+
+/// Shows why a member does not apply batches. One whose rows do not fit them is built anew, if another one has applied them.
+fn complain(driver: &Driver, state: &mut State, member: &Member, error: Error) {
+    let differs =
+        matches!(error.kind(), ErrorKind::DataCorrupted | ErrorKind::UndefinedTable | ErrorKind::UndefinedColumn);
+    if state.known(member.id()).problem.replace(error.clone()).is_none() {
+        tracing::warn!(group = driver.name(), member = member.name, %error, "a member does not apply the log");
+    }
+    let applied = state.members[&member.id()].applied;
+    let has_donor = state.those(Progress::votes).any(|other| other.problem.is_none() && other.applied > applied);
+    if differs && has_donor {
+        state.log.differs(member.id());
+    }
+}
+
+async fn follow(driver: &Driver, member: &Member) -> Result<std::convert::Infallible> {
+    let id = member.id();
+    abort_left(driver, member).await?;
+    let mut applier = Applier::read(member).await?;
+    let mut reported = Instant::now();
+    driver.change(|state| state.known(id).applied = applier.applied.index);
+    loop {
+        let Applied { index, checkpoint } = applier.applied;
+        let due = |state: &State| Some(state.shown().min(state.log.progress(id)?.matched)).filter(|last| *last > index);
+        let last = timeout(CHECKPOINTS, driver.until(due)).await;
+        if reported.elapsed() >= CHECKPOINTS {
+            driver.change(|state| state.log.checkpointed(id, checkpoint));
+            reported = Instant::now();
+        }
+        if let Ok(last) = last {
+            let batches = match driver.look(|state| state.recent(index + 1, last)) {
+                Some(batches) => batches,
+                None => member.store.batches(index + 1, last).await?,
+            };
+            applier.apply(&batches).await?;
+        }
+        driver.change(|state| {
+            let known = state.known(id);
+            (known.applied, known.problem) = (applier.applied.index, None);
+        });
+        if last.is_ok_and(|last| last == applier.applied.index) {
+            let _ = timeout(GATHER, member.awaited.notified()).await;
+        }
+    }
+}
+
+/// Rolls back what earlier leaders have left prepared at a member. Of what is committed, the log has all.
+pub(super) async fn abort_left(driver: &Driver, member: &Member) -> Result<()> {
+    let (prefix, prepared) = (member.prefix(), member.site.in_doubt().await?);
+    // After the list: a leader that serves has done this before it began.
+    if driver.setup.seat.is_taken_by(member.id()) {
+        return Ok(());
+    }
+    for name in prepared.iter().filter(|name| name.as_str().starts_with(&prefix)) {
+        member.site.finish(name, false).await?;
+    }
+    Ok(())
+}
+
+/// What a member has, for as long as nothing fails.
+struct Applier<'a> {
+    member: &'a Member,
+    applied: Applied,
+    copies: Copies,
+    /// Marks that were there at the beginning: a member that was built from a leader has some of that one's.
+    marks: HashSet<Mark>,
+}
+
+impl<'a> Applier<'a> {
+    async fn read(member: &'a Member) -> Result<Self> {
+        let (store, branch) = (&member.store, member.store.read().await?);
+        let (applied, marks) = (store.applied(&*branch).await?, store.marks(&*branch).await?);
+        Ok(Applier {
+            member,
+            applied,
+            copies: Copies::read(member, &*branch).await?,
+            marks: marks.into_iter().collect(),
+        })
+    }
+
+    /// Applies some of these batches, the first one at least, in one transaction.
+    async fn apply(&mut self, batches: &[Batch]) -> Result<()> {
+        let (mut entries, mut to, mut defines) = (vec![], self.applied, false);
+        for batch in batches {
+            let header = batch.header()?;
+            if to != self.applied && (defines || header.defines) {
+                break;
+            }
+            entries.extend(batch.entries()?);
+            (to, defines) = (Applied { index: batch.index, checkpoint: header.checkpoint }, header.defines);
+        }
+        let (member, branch) = (self.member, self.member.store.begin().await?);
+        member.store.advance(&*branch, self.applied, to).await?;
+        let done = self.done(&*branch, &entries).await?;
+        let mut replay = Replay::new(member, &*branch, &mut self.copies);
+        for entry in &entries {
+            if let Entry::Commit { mark, ops, .. } = entry
+                && !done.contains(mark)
+            {
+                replay.ops(ops).await?;
+            }
+        }
+        replay.flush().await?;
+        branch.commit().await?;
+        self.applied = to;
+        if defines {
+            self.copies = Copies::read(member, &*member.store.read().await?).await?;
+        }
+        Ok(())
+    }
+
+    /// The marks of the entries whose effects are in. They are deleted, and the others' effects can come no more.
+    async fn done(&self, branch: &dyn Branch, entries: &[Entry]) -> Result<HashSet<Mark>> {
+        let store = &self.member.store;
+        let may_be_done = entries.iter().filter_map(|entry| match entry {
+            Entry::Commit { mark, at, .. } if *at == self.member.id() || self.marks.contains(mark) => Some(*mark),
+            _ => None,
+        });
+        let mut marks: Vec<Mark> = may_be_done.collect();
+        let done: HashSet<Mark> = store.unmark(branch, &marks).await?.into_iter().collect();
+        marks.retain(|mark| !done.contains(mark));
+        if !marks.is_empty() {
+            // Waits for transactions that are still under way.
+            store.mark(branch, &marks).await?;
+            store.unmark(branch, &marks).await?;
+        }
+        Ok(done)
+    }
+}

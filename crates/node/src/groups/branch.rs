@@ -1,0 +1,338 @@
+//! A transaction's part at a group: a branch at the leader, and a record of what it has done there.
+//!
+//! Invariants: the record is what the branch has written, or the transaction cannot commit; what a member answers is passed on only if that member was
+//! still in office afterwards.
+
+use super::check::{self, Snapshots};
+use super::entry::{Image, Lock, Op, Work};
+use super::footprint::Footprint;
+use super::leader::{Leader, Open, Place};
+use super::member::logged;
+use async_trait::async_trait;
+use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Row, Table, Timestamp, Value};
+use atoll_ports::digest::Digest;
+use atoll_ports::query::SiteQuery;
+use atoll_ports::session::BatchStream;
+use atoll_ports::site::{
+    Belonging, Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, PreparedName,
+    ReadConsistency, Replica, RowChange, ScanRequest,
+};
+use futures::{StreamExt as _, stream};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use tokio::sync::OnceCell;
+
+/// Bytes that a transaction may write to a group: its entry is in memory, and each member stores it in one transaction.
+const MAX_WRITTEN: usize = 256 << 20;
+
+/// The branch.
+pub(super) struct GroupBranch {
+    place: Place,
+    /// `None`: it reads at a follower.
+    leader: Option<Arc<Leader>>,
+    options: BranchOptions,
+    /// The member's, to be called; it is rolled back with [`Record::open`].
+    branch: Arc<dyn Branch>,
+    record: Mutex<Record>,
+    /// Of all members, once they are compared.
+    snapshots: OnceCell<Snapshots>,
+}
+
+#[derive(Default)]
+struct Record {
+    /// `None`: it has ended.
+    open: Option<Open>,
+    ops: Vec<Op>,
+    locks: Vec<Lock>,
+    footprint: Footprint,
+    bytes: usize,
+    /// Calls that write and have not succeeded.
+    unfinished: usize,
+    savepoints: Vec<Savepoint>,
+}
+
+/// The member's savepoint, and how long the record was.
+#[derive(Clone, Copy)]
+struct Savepoint {
+    own: u64,
+    ops: usize,
+    locks: usize,
+    footprint: usize,
+    bytes: usize,
+}
+
+impl GroupBranch {
+    pub(super) async fn begin(
+        place: Place,
+        leader: Option<Arc<Leader>>,
+        options: BranchOptions,
+    ) -> Result<Arc<dyn Branch>> {
+        Ok(Arc::new(Self::open(place, leader, options).await?))
+    }
+
+    async fn open(place: Place, leader: Option<Arc<Leader>>, options: BranchOptions) -> Result<GroupBranch> {
+        let open = place.begin(BranchOptions { read_consistency: ReadConsistency::Cluster, ..options }).await?;
+        let (branch, record) = (open.shared(), Mutex::new(Record { open: Some(open), ..Record::default() }));
+        Ok(GroupBranch { place, leader, options, branch, record, snapshots: OnceCell::new() })
+    }
+
+    /// Purges a fragment at the leader and logs that, unless it was done before.
+    pub(super) async fn purge(leader: Arc<Leader>, fragment: FragmentId) -> Result<()> {
+        let this = Self::open(leader.place.clone(), Some(leader), BranchOptions::default()).await?;
+        let member = &this.place.member;
+        if this.place.ask(member.store.define(&*this.branch, fragment, None)).await? {
+            this.alter(fragment, Op::Purge(fragment), member.site.purge(fragment)).await?;
+            this.commit().await?;
+        }
+        Ok(())
+    }
+
+    fn copy(&self, at: &Replica) -> Replica {
+        self.place.member.copy(at)
+    }
+
+    fn leader(&self) -> Result<&Arc<Leader>> {
+        self.leader.as_ref().ok_or_else(|| {
+            Error::new(
+                ErrorKind::ReadOnlyTransaction,
+                "cannot write or lock rows in a transaction that reads at a follower",
+            )
+            .hint("SET atoll.read_consistency = 'cluster'.")
+        })
+    }
+
+    /// Records what a call is about to do, and makes the call.
+    async fn write(&self, op: Op, bytes: usize, call: impl Future<Output = Result<()>>) -> Result<()> {
+        self.leader()?;
+        {
+            let mut record = self.record.lock();
+            record.ops.push(op);
+            record.unfinished += 1;
+            record.bytes += bytes;
+            if record.bytes > MAX_WRITTEN {
+                let (most, group) = (MAX_WRITTEN >> 20, self.place.driver.name());
+                let message = format!("a transaction writes at most {most} MiB to replica group \"{group}\"");
+                return Err(Error::new(ErrorKind::ProgramLimit, message).hint("Commit in between: atoll load does."));
+            }
+        }
+        self.place.ask(call).await?;
+        let mut record = self.record.lock();
+        record.unfinished = record.unfinished.saturating_sub(1);
+        Ok(())
+    }
+
+    /// The same for a call that concerns a fragment as a whole. A commit whose client has given up may be under way, with no lock on the table.
+    async fn alter(&self, fragment: FragmentId, op: Op, call: impl Future<Output = Result<()>>) -> Result<()> {
+        let mut whole = Footprint::default();
+        whole.add_fragment(fragment, LockMode::Exclusive);
+        drop(self.leader()?.enter(whole, self.options).await?);
+        self.record.lock().footprint.add_fragment(fragment, LockMode::Exclusive);
+        self.write(op, 0, call).await
+    }
+
+    /// What a member streams, for as long as it is in office.
+    fn watched(&self, batches: Result<BatchStream>) -> Result<BatchStream> {
+        let next = async |(place, mut batches): (Place, BatchStream)| {
+            let batch = place.ask(async { batches.next().await.transpose() }).await?;
+            Ok(batch.map(|batch| (batch, (place, batches))))
+        };
+        Ok(stream::try_unfold((self.place.clone(), self.place.check(batches)?), next).boxed())
+    }
+
+    /// Ends the branch for the transaction. The answer is what it has done.
+    fn end(&self) -> Result<(Open, Work)> {
+        let Record { open, ops, locks, footprint, unfinished, .. } = std::mem::take(&mut *self.record.lock());
+        let open = open.ok_or_else(|| Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended"))?;
+        self.place.check(Ok(()))?;
+        if unfinished > 0 {
+            return Err(Error::new(ErrorKind::InFailedTransaction, "the transaction has failed and is rolled back"));
+        }
+        Ok((open, Work { ops: Arc::new(ops), locks, footprint }))
+    }
+}
+
+impl Place {
+    /// Waits until the member shows all that is committed now.
+    pub(super) async fn catch_up(&self) -> Result<()> {
+        let committed = self.driver.look(|state| state.log.committed());
+        self.ask(self.driver.applied(self.member.id(), committed)).await
+    }
+}
+
+#[async_trait]
+impl Branch for GroupBranch {
+    fn snapshot(&self) -> Timestamp {
+        self.branch.snapshot()
+    }
+
+    fn begin_statement(&self) {
+        self.branch.begin_statement();
+    }
+
+    async fn take_snapshot(&self) -> Result<()> {
+        if self.leader.is_none() && self.options.isolation == Isolation::ReadCommitted {
+            // It may be taken again, to fit a commit that has come since the branch began.
+            self.place.catch_up().await?;
+            self.branch.begin_statement();
+        }
+        self.place.ask(self.branch.take_snapshot()).await
+    }
+
+    async fn get(&self, at: &Replica, key: &[Value]) -> Result<Option<Row>> {
+        self.place.ask(self.branch.get(&self.copy(at), key)).await
+    }
+
+    fn scan(&self, at: &Replica, request: ScanRequest) -> Result<BatchStream> {
+        self.watched(self.branch.scan(&self.copy(at), request))
+    }
+
+    fn query(&self, query: SiteQuery) -> Result<BatchStream> {
+        self.watched(self.branch.query(query.map_replicas(|at| Ok::<_, Error>(self.copy(&at)))?))
+    }
+
+    async fn lock(&self, at: &Replica, keys: &[Vec<Value>], mode: LockMode, wait: LockWait) -> Result<Vec<LockedRow>> {
+        self.leader()?;
+        let rows = self.place.ask(self.branch.lock(&self.copy(at), keys, mode, wait)).await?;
+        let held = keys.iter().zip(&rows).filter(|(_, row)| row.locked && row.row.is_some());
+        let held: Vec<Vec<Value>> = held.map(|(key, _)| key.clone()).collect();
+        let mut record = self.record.lock();
+        held.iter().for_each(|key| record.footprint.add(&at.table, None, key, mode));
+        record.locks.push(Lock::Rows(at.fragment, held, mode));
+        Ok(rows)
+    }
+
+    async fn find_unique(
+        &self,
+        at: &Replica,
+        index: Option<IndexId>,
+        values: &[Value],
+        mode: LockMode,
+    ) -> Result<Option<Row>> {
+        self.leader()?;
+        let row = self.place.ask(self.branch.find_unique(&self.copy(at), index, values, mode)).await?;
+        if !values.iter().any(Value::is_null) {
+            let mut record = self.record.lock();
+            record.footprint.add(&at.table, index, values, mode);
+            row.iter().for_each(|row| record.footprint.add(&at.table, None, &at.table.key_of(row), mode));
+            record.locks.push(Lock::Value(at.fragment, index, values.to_vec(), mode));
+        }
+        Ok(row)
+    }
+
+    async fn apply(&self, at: &Replica, changes: Vec<RowChange>) -> Result<()> {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        {
+            let footprint = &mut self.record.lock().footprint;
+            footprint.add_fragment(at.fragment, LockMode::Shared);
+            footprint.add_changes(&at.table, &changes);
+        }
+        let images = Image::of(&at.table, &changes);
+        let bytes = images.iter().map(Image::size).sum();
+        self.write(Op::Write(at.fragment, images), bytes, self.branch.apply(&self.copy(at), changes)).await
+    }
+
+    async fn build_index(&self, at: &Replica, index: IndexId) -> Result<()> {
+        self.alter(at.fragment, Op::BuildIndex(at.fragment, index), self.branch.build_index(&self.copy(at), index))
+            .await
+    }
+
+    async fn define(&self, at: &Replica, before: Option<&Table>) -> Result<()> {
+        let (member, fragment, table) = (&self.place.member, at.fragment, logged(&at.table)?);
+        if before.is_none() && at.table.fragments.iter().any(|f| f.id == fragment && f.adopted.contains_key(&at.site)) {
+            check::adoption(&self.place.driver, at).await?;
+        }
+        let op = Op::Define { fragment, table: table.clone(), is_new: before.is_none() };
+        let defining = async {
+            self.branch.define(&self.copy(at), before.map(|before| member.translate(before)).as_ref()).await?;
+            member.store.define(&*self.branch, fragment, Some(&table)).await.map(drop)
+        };
+        self.alter(fragment, op, defining).await
+    }
+
+    async fn misplaced(&self, at: &Replica) -> Result<Belonging> {
+        self.place.ask(self.branch.misplaced(&self.copy(at))).await
+    }
+
+    async fn own_digest(&self, at: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
+        self.place.ask(self.branch.own_digest(&self.copy(at), range)).await
+    }
+
+    /// That of the leader; and of the other members, also where their rows are not the leader's.
+    async fn drift(&self, at: &Replica) -> Result<Vec<Drift>> {
+        let mut drift = self.place.ask(self.branch.drift(&self.copy(at))).await?;
+        if drift.iter().all(|drift| drift.readable) {
+            let snapshots = self.snapshots.get_or_init(|| Snapshots::take(&self.place)).await;
+            drift.extend(snapshots.differences(at).await);
+        }
+        Ok(drift)
+    }
+
+    async fn clear(&self, at: &Replica) -> Result<()> {
+        self.alter(at.fragment, Op::Clear(at.fragment), self.branch.clear(&self.copy(at))).await
+    }
+
+    fn meta(&self) -> Option<&dyn Meta> {
+        None
+    }
+
+    fn lock_owner(&self) -> u64 {
+        if self.leader.is_some() { self.branch.lock_owner() } else { 0 }
+    }
+
+    fn blocked_by(&self) -> Vec<u64> {
+        self.branch.blocked_by()
+    }
+
+    fn savepoint(&self) -> u64 {
+        let Record { ops, locks, footprint, bytes, savepoints, .. } = &mut *self.record.lock();
+        let own = self.branch.savepoint();
+        savepoints.push(Savepoint {
+            own,
+            ops: ops.len(),
+            locks: locks.len(),
+            footprint: footprint.len(),
+            bytes: *bytes,
+        });
+        savepoints.len() as u64 - 1
+    }
+
+    fn rollback_to(&self, savepoint: u64) {
+        let (mut record, at) = (self.record.lock(), savepoint as usize);
+        let Some(Savepoint { own, ops, locks, footprint, bytes }) = record.savepoints.get(at).copied() else { return };
+        self.branch.rollback_to(own);
+        record.savepoints.truncate(at + 1);
+        record.ops.truncate(ops);
+        record.locks.truncate(locks);
+        record.footprint.truncate(footprint);
+        (record.bytes, record.unfinished) = (bytes, 0);
+    }
+
+    fn has_writes(&self) -> bool {
+        !self.record.lock().ops.is_empty()
+    }
+
+    fn has_locks(&self) -> bool {
+        // A branch that was rolled back with its leader may not know any more.
+        let record = self.record.lock();
+        !record.ops.is_empty() || !record.locks.is_empty()
+    }
+
+    async fn commit(&self) -> Result<Timestamp> {
+        let (open, work) = self.end()?;
+        if work.ops.is_empty() {
+            return self.place.ask(open.commit()).await;
+        }
+        self.leader()?.clone().commit(open, work, self.options).await
+    }
+
+    async fn prepare(&self, name: &PreparedName) -> Result<()> {
+        let (open, work) = self.end()?;
+        self.leader()?.clone().prepare(name.clone(), open, work, self.options).await
+    }
+
+    fn rollback(&self) {
+        drop(std::mem::take(&mut *self.record.lock()));
+    }
+}

@@ -1,0 +1,229 @@
+//! Chooses the leader, and has it take office.
+//!
+//! The driver decides that alone: which member leads changes nothing about the log. A nominee serves when it has applied a batch that comes behind all that
+//! earlier leaders have proposed, which also shows that it is there; and when it has done again, and holds, what is prepared.
+//!
+//! Invariant: one member at a time is in office, and it shows all that is committed.
+
+use super::apply::abort_left;
+use super::driver::{Driver, Known, Office, State};
+use super::leader::{Leader, Place};
+use super::replay::{Copies, Replay};
+use crate::coordinator::wall_clock;
+use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId};
+use atoll_ports::group::GroupElection;
+use atoll_ports::site::BranchOptions;
+use atoll_protocol::election::nomination::{Candidate, Nomination, Policy, Position, Question};
+use atoll_protocol::group::Progress;
+use atoll_protocol::membership::State as Liveness;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+/// Before the next nominee, after one that could not take office.
+const PAUSE: Duration = Duration::from_millis(50);
+/// How long open transactions have to end when a leader hands over.
+const DRAIN: Duration = Duration::from_millis(500);
+/// By how many hundredths another member must be quicker for `seer` to replace the leader.
+const MARGIN: u32 = 20;
+
+/// Has the group have a leader, for as long as the driver lasts. `wanted`: who is to lead next, where that was asked for.
+pub(super) async fn run(driver: Arc<Driver>, wanted: watch::Receiver<Option<SiteId>>) -> Result<()> {
+    let setup = &driver.setup;
+    let before = recover(&driver).await?;
+    let local = setup.members.iter().copied().find(|member| setup.is_local(*member) && setup.is_in_cluster());
+    let mut favourite = local.or(before).or(setup.members.first().copied());
+    // Members are sealed side by side: the favourite may be a moment behind.
+    let is_there = |state: &State| {
+        favourite
+            .is_none_or(|member| state.members.get(&member).is_none_or(|k| k.heard.is_some() || k.problem.is_some()))
+    };
+    let _ = timeout(setup.options.patience, driver.until(|state| is_there(state).then_some(()))).await;
+    let (mut passed, mut wanted) = (BTreeSet::new(), wanted);
+    wanted.mark_unchanged();
+    loop {
+        let nominee = driver.until(|state| nominee(&driver, state, favourite, &passed)).await;
+        let over = driver.over.child_token();
+        let member = driver.change(|state| {
+            let known = &state.members[&nominee];
+            let member = (!known.session.is_cancelled()).then(|| known.member.clone())?;
+            state.office = Some(Office { member: nominee, over: over.clone() });
+            Some(member)
+        });
+        let Some(member) = member else { continue };
+        let mut tenure = Tenure(Place::new(driver.clone(), member, over), None);
+        match take_office(&tenure.0).await {
+            Ok(leader) => {
+                tracing::info!(group = driver.name(), leader = tenure.0.member.name, "a member leads");
+                setup.seat.take(tenure.1.insert(Arc::new(leader)).clone());
+                (favourite, passed) = (Some(nominee), BTreeSet::new());
+                tokio::select! {
+                    () = tenure.0.over.cancelled() => {}
+                    Ok(()) = wanted.changed() => {
+                        favourite = *wanted.borrow_and_update();
+                        drain(&tenure.0).await;
+                    }
+                }
+            }
+            Err(error) => {
+                tracing::debug!(group = driver.name(), member = tenure.0.member.name, %error, "a nominee does not take office");
+                passed.insert(nominee);
+                if !tenure.0.over.is_cancelled() {
+                    sleep(PAUSE).await;
+                }
+            }
+        }
+    }
+}
+
+/// A member's time in office, which ends with this.
+struct Tenure(Place, Option<Arc<Leader>>);
+
+impl Drop for Tenure {
+    fn drop(&mut self) {
+        self.0.over.cancel();
+        if let Some(leader) = &self.1 {
+            self.0.driver.setup.seat.vacate();
+            leader.end();
+        }
+    }
+}
+
+/// Lets transactions end that are open at a leader, and begins none.
+pub(super) async fn drain(place: &Place) {
+    place.driver.setup.seat.vacate();
+    let began = Instant::now();
+    while place.branches() > 0 && began.elapsed() < DRAIN && !place.over.is_cancelled() {
+        sleep(Duration::from_millis(2)).await;
+    }
+}
+
+/// Reads from the adopted log what is in doubt. The answer is who has led last.
+async fn recover(driver: &Driver) -> Result<Option<SiteId>> {
+    let adopted = |state: &State| {
+        let from = state.log.adopted_from()?;
+        Some((state.members[&from].member.clone(), state.log.progress(from)?.trimmed, state.log.last()))
+    };
+    let (member, trimmed, last) = driver.until(adopted).await;
+    if last == trimmed {
+        return Ok(None);
+    }
+    let header = member.store.batches(last, last).await?[0].header()?;
+    let mut next = header.checkpoint + 1;
+    while next <= last {
+        for batch in member.store.batches(next, last).await? {
+            let entries = batch.entries()?;
+            driver.change(|state| entries.iter().for_each(|entry| state.note(batch.index, entry)));
+            next = batch.index + 1;
+        }
+    }
+    Ok(header.leader)
+}
+
+/// Who is to lead: the favourite, or else whom the group's policy names. Those that were passed over come last.
+fn nominee(driver: &Driver, state: &State, favourite: Option<SiteId>, passed: &BTreeSet<SiteId>) -> Option<SiteId> {
+    let patience = driver.setup.options.patience;
+    let is_fit =
+        |member: &SiteId| state.those(Progress::votes).any(|k| k.member.id() == *member && k.is_well(patience));
+    let by_policy = |passed| nominate(driver, state, driver.setup.policy, None, passed).0;
+    let favourite =
+        favourite.filter(|member| is_fit(member) && !passed.contains(member) && driver.setup.members.contains(member));
+    favourite.or_else(|| by_policy(passed)).or_else(|| by_policy(&BTreeSet::new()))
+}
+
+/// Asks a policy. The answer has the score of each member.
+fn nominate(
+    driver: &Driver,
+    state: &State,
+    policy: Policy,
+    sitting: Option<SiteId>,
+    passed: &BTreeSet<SiteId>,
+) -> (Option<SiteId>, Vec<(String, String)>) {
+    let known = driver.setup.listed(state);
+    // Policies tell candidates by numbers: their places in the list.
+    let number = |member: &SiteId| known.iter().position(|k| k.member.id() == *member).map(|at| NodeId(at as u16 + 1));
+    let candidate = |(known, number): (&&Known, u16)| {
+        let votes = state.log.progress(known.member.id()).is_some_and(Progress::votes);
+        Candidate {
+            node: NodeId(number),
+            state: if votes && known.is_well(driver.setup.options.patience) { Liveness::Alive } else { Liveness::Down },
+            position: Position { epoch: 0, index: known.applied.min(state.horizon()) },
+            uptime: known.up_since.map_or(Duration::ZERO, |since| since.elapsed()),
+            crashes: known.crashes,
+            round_trips: BTreeMap::new(),
+            apply: known.latency.unwrap_or_default(),
+            load: 0,
+        }
+    };
+    let nomination = Nomination::of(&Question {
+        policy,
+        candidates: &known.iter().zip(1..).map(candidate).collect::<Vec<_>>(),
+        sitting: sitting.as_ref().and_then(number),
+        without: &passed.iter().filter_map(number).collect(),
+        // The log goes from the driver to all, whoever leads: only the leader's own delay depends on who that is.
+        quorum: 1,
+        random: rand::random(),
+        timeouts: (Duration::from_millis(150), Duration::from_millis(300)),
+        margin: MARGIN,
+    });
+    let scores =
+        known.iter().zip(&nomination.candidates).map(|(k, scored)| (k.member.name.clone(), scored.score.to_string()));
+    (nomination.nominee().map(|NodeId(number)| known[usize::from(number) - 1].member.id()), scores.collect())
+}
+
+async fn take_office(place: &Place) -> Result<Leader> {
+    let Place { driver, member, .. } = place;
+    let opening = place.ask(driver.barrier()).await?;
+    place.ask(abort_left(driver, member)).await?;
+    place.ask(driver.applied(member.id(), opening)).await?;
+    let in_doubt = driver.look(|state| state.in_doubt.clone());
+    let inherited = in_doubt.keys().cloned().collect();
+    let leader = Leader {
+        place: place.clone(),
+        since: wall_clock(),
+        in_flight: Arc::default(),
+        prepared: Default::default(),
+        inherited,
+    };
+    for (name, (_, work)) in in_doubt {
+        let options = BranchOptions::default();
+        let branch = place.begin(options).await?;
+        let again = async {
+            let mut copies = Copies::read(member, &*member.store.read().await?).await?;
+            let mut replay = Replay::new(member, &*branch, &mut copies);
+            replay.ops(&work.ops).await?;
+            replay.flush().await?;
+            replay.locks(&work.locks).await
+        };
+        place.ask(again).await?;
+        let staged = leader.stage(branch, work, options).await?;
+        leader.prepared.lock().insert(name, Arc::new(Some(staged).into()));
+    }
+    Ok(leader)
+}
+
+/// Finds out who should lead, and has that member do so.
+pub(super) async fn elect(
+    leader: &Leader,
+    policy: Option<&str>,
+    wanted: &watch::Sender<Option<SiteId>>,
+) -> Result<GroupElection> {
+    let Place { driver, member, over, .. } = &leader.place;
+    let unknown = |error| Error::new(ErrorKind::InvalidParameterValue, format!("{error}"));
+    let policy = policy.map(str::parse::<Policy>).transpose().map_err(unknown)?.unwrap_or(driver.setup.policy);
+    // By `raft` a leader would stay for good: whoever asks wants an election.
+    let sitting = (policy != Policy::Raft).then(|| member.id());
+    let (nominee, candidates) = driver.look(|state| nominate(driver, state, policy, sitting, &BTreeSet::new()));
+    let has_quorum = driver.look(|state| state.log.has_quorum());
+    let nominee =
+        nominee.filter(|_| has_quorum).ok_or_else(|| driver.unavailable(driver.look(super::status::too_few)))?;
+    if nominee != member.id() {
+        wanted.send_replace(Some(nominee));
+        over.cancelled().await;
+    }
+    let now = driver.setup.seat.leader().await.ok_or_else(|| driver.unavailable("no member has taken office"))?;
+    let (before, leader) = (Some(member.name.clone()), now.place.member.name.clone());
+    Ok(GroupElection { policy: policy.to_string(), before, leader, candidates })
+}

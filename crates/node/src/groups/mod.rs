@@ -1,0 +1,45 @@
+//! Replica groups: sites whose rows are at several other sites, their *members*, which agree by a replicated log.
+//!
+//! Transactions run at one member, the *leader*, and only there are locks. A commit is first an entry of the log, at a quorum of the members; then the
+//! transaction's own branch commits at the leader, which is the entry's *effect* there; the other members apply the entry later. The *driver* orders the log
+//! and chooses the leader. It runs at the node that leads the term, and outlives leaders: so when one is lost, the log goes on, and what is in it is known.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | `site`, `branch` | the port, as every site has it |
+//! | `node` | what a node does for its groups, or asks the one that drives them |
+//! | `supervise` | begins a driver, and another one when the definition changes or the last one cannot go on |
+//! | `driver` | what the driver's tasks share: [`atoll_protocol::group`], batches, what is known of members |
+//! | `replicate`, `probe`, `apply`, `rebuild` | a member's tasks: its log, its signs of life, its rows, a new copy |
+//! | `election`, `leader`, `commit` | who leads, what lasts as long as it does, and how transactions end there |
+//! | `entry`, `replay`, `footprint` | what is in the log, how it becomes rows, and which entries conflict |
+//! | `member`, `store` | a member's connections, and the table in which it keeps its log |
+//! | `check`, `status` | guards, comparisons of members, and what is shown |
+//!
+//! Invariants: no member shows what is not committed; a leader shows all that clients were told to be committed; an entry has its effect at each member exactly
+//! once; of two entries that conflict, the later one was worked out from the effect of the earlier one.
+
+mod apply;
+mod branch;
+mod check;
+mod commit;
+mod driver;
+mod election;
+mod entry;
+mod footprint;
+mod leader;
+mod member;
+mod node;
+mod probe;
+mod rebuild;
+mod replay;
+mod replicate;
+mod site;
+mod status;
+mod store;
+mod supervise;
+
+pub(crate) use check::check_definition;
+pub(crate) use site::GroupSite;
+pub(crate) use store::log_fragment;
+pub(crate) use supervise::stored_rule;

@@ -1,0 +1,127 @@
+//! Builds a member anew from a snapshot of another one, and empties one that has left.
+//!
+//! Invariants: a member is blank from before the first of its rows goes until the last one has come; only copies that it knows to be the group's are removed;
+//! rows, marks and how far they are come from one snapshot.
+
+use super::driver::{Driver, State};
+use super::member::Member;
+use super::replay::Copies;
+use super::store::{Applied, PORTION};
+use crate::rows;
+use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
+use atoll_ports::digest::whole_rows;
+use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, Replica, RowChange, ScanRequest};
+use atoll_protocol::group::{History, Standing};
+use futures::TryStreamExt as _;
+use std::sync::Arc;
+
+/// Rows that are read at a time.
+const ROWS: usize = 256;
+
+/// Makes a learner of a member.
+pub(super) async fn run(driver: &Driver, member: &Member, history: &History) -> Result<()> {
+    let best = |state: &State| {
+        let donors = state.those(|progress| progress.votes() && !progress.differs).filter(|known| known.problem.is_none());
+        // A follower, if one is about as far as the leader.
+        let rank = |known: &&super::driver::Known| {
+            (known.applied.min(state.horizon()), state.leader() != Some(known.member.id()))
+        };
+        donors.max_by_key(rank).map(|known| (known.member.clone(), known.session.clone()))
+    };
+    let (donor, session) = driver.until(best).await;
+    tracing::info!(group = driver.name(), member = member.name, from = donor.name, "a member is being built");
+    empty(driver, member).await?;
+    member.store.create(driver.epoch, Standing::Blank).await?.commit().await?;
+    let lost = || {
+        Err(Error::new(ErrorKind::SiteUnavailable, format!("member \"{}\" was lost while it was copied", donor.name)))
+    };
+    session.run_until_cancelled(copy(driver, &donor, member, history)).await.unwrap_or_else(lost)
+}
+
+/// Removes what a member that has left has of the group, if it can be reached.
+pub(super) async fn retire(driver: &Driver, member: &Member) {
+    match empty(driver, member).await {
+        Ok(()) => tracing::info!(group = driver.name(), member = member.name, "a member has left, and is emptied"),
+        Err(error) => {
+            tracing::warn!(group = driver.name(), member = member.name, %error, "a member has left, and keeps its tables")
+        }
+    }
+}
+
+async fn empty(driver: &Driver, member: &Member) -> Result<()> {
+    let store = &member.store;
+    store.amend(&*store.begin().await?, driver.epoch, |promise| promise.standing = Standing::Blank).await?;
+    super::apply::abort_left(driver, member).await?;
+    let definitions = store.definitions(&*store.read().await?).await?;
+    for (fragment, _) in definitions {
+        // No promise fences a purge.
+        driver.setup.check_lease()?;
+        member.site.purge(fragment).await?;
+    }
+    driver.setup.check_lease()?;
+    store.purge().await
+}
+
+async fn copy(driver: &Driver, donor: &Member, member: &Member, history: &History) -> Result<()> {
+    let snapshot = snapshot(donor).await?;
+    let (applied, marks) = (donor.store.applied(&*snapshot).await?, donor.store.marks(&*snapshot).await?);
+    let definitions = donor.store.definitions(&*snapshot).await?;
+    let (theirs, own) = (Copies::of(donor, &definitions)?, Copies::of(member, &definitions)?);
+    let (store, epoch) = (&member.store, driver.epoch);
+    for (fragment, table) in &definitions {
+        let (copy, branch) = (&own.0[fragment], store.begin().await?);
+        branch.define(copy, None).await?;
+        if copy.table.fragments.iter().any(|f| f.id == *fragment && f.adopted.contains_key(&member.id())) {
+            member.site.check_member_table(copy).await?;
+            branch.clear(copy).await?;
+        }
+        store.define(&*branch, *fragment, Some(table)).await?;
+        store.amend(&*branch, epoch, |_| ()).await?;
+        copy_rows(driver, (&*snapshot, &theirs.0[fragment]), (member, copy)).await?;
+    }
+    drop(snapshot);
+    // A server's snapshot does not keep its definitions from changing.
+    if donor.store.definitions(&*donor.store.read().await?).await? != definitions {
+        return Err(Error::new(ErrorKind::SerializationFailure, "definitions have changed while it was built"));
+    }
+    let branch = store.begin().await?;
+    store.mark(&*branch, &marks).await?;
+    store.advance(&*branch, Applied::default(), applied).await?;
+    let learner = |promise: &mut super::store::Promise| {
+        (promise.standing, promise.history, promise.trimmed) = (Standing::Learner, history.clone(), applied.checkpoint);
+    };
+    store.amend(&*branch, epoch, learner).await
+}
+
+/// One moment of a member.
+pub(super) async fn snapshot(member: &Member) -> Result<Arc<dyn Branch>> {
+    let options = BranchOptions { isolation: Isolation::RepeatableRead, read_only: true, ..BranchOptions::default() };
+    let branch = member.site.begin(options).await?;
+    branch.take_snapshot().await?;
+    Ok(branch)
+}
+
+async fn copy_rows(
+    driver: &Driver,
+    (snapshot, from): (&dyn Branch, &Replica),
+    (member, to): (&Member, &Replica),
+) -> Result<()> {
+    let types: Vec<&SqlType> = from.table.columns.iter().map(|column| &column.ty).collect();
+    let mut batches = snapshot.scan(from, ScanRequest { batch_size: ROWS, ..whole_rows(from, &KeyRange::ALL) })?;
+    loop {
+        let (mut changes, mut bytes) = (vec![], 0);
+        while bytes < PORTION
+            && let Some(batch) = batches.try_next().await?
+        {
+            let rows = rows::of_batch(&batch, &types)?;
+            bytes += rows.iter().flatten().map(Value::size).sum::<usize>();
+            changes.extend(rows.into_iter().map(RowChange::Insert));
+        }
+        let branch = member.store.begin().await?;
+        branch.apply(to, changes).await?;
+        member.store.amend(&*branch, driver.epoch, |_| ()).await?;
+        if bytes < PORTION {
+            return Ok(());
+        }
+    }
+}

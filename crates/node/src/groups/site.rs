@@ -1,0 +1,267 @@
+//! A replica group as a site, at the node that drives it. It is a participant of its own.
+//!
+//! Invariant: it serves from when its definition is committed until that is dropped, or the node is gone; and only through a leader.
+
+use super::branch::GroupBranch;
+use super::driver::{State, unavailable};
+use super::leader::{Leader, Place, Seat};
+use super::supervise::{self, Setting, Setup, Supervised};
+use super::{election, status};
+use async_trait::async_trait;
+use atoll_model::{Catalog, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteEngine, SiteId, Value};
+use atoll_ports::group::{GroupElection, GroupInfo};
+use atoll_ports::query::SiteQuery;
+use atoll_ports::site::{
+    Branch, BranchOptions, Capacity, Finished, FragmentStatistics, Isolation, ParticipantId, PreparedName,
+    ReadConsistency, Replica, Site, SiteTable,
+};
+use atoll_protocol::group::Progress;
+use futures::future::try_join_all;
+use parking_lot::Mutex;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// How long a follower may take to catch up for a read, or for a purge.
+pub(super) const CATCH_UP: Duration = Duration::from_secs(1);
+
+/// A group.
+pub(crate) struct GroupSite {
+    id: SiteId,
+    name: String,
+    seat: Arc<Seat>,
+    supervised: Arc<Supervised>,
+    /// The least of its members'.
+    capacity: Mutex<Option<Capacity>>,
+    is_dropped: AtomicBool,
+    /// Whose turn it is among the followers.
+    turn: AtomicUsize,
+}
+
+impl GroupSite {
+    /// A group that does not serve yet.
+    pub(crate) fn new(definition: &Definition) -> Arc<GroupSite> {
+        let supervised = Arc::new(Supervised {
+            setup: watch::Sender::new(None),
+            driver: Mutex::new(Err(unavailable(&definition.name, "it has not begun"))),
+            wanted: watch::Sender::new(None),
+            stopped: Default::default(),
+            rule: Arc::default(),
+        });
+        Arc::new(GroupSite {
+            id: definition.id,
+            name: definition.name.clone(),
+            seat: Arc::new(Seat::new()),
+            supervised,
+            capacity: Mutex::default(),
+            is_dropped: AtomicBool::new(false),
+            turn: AtomicUsize::new(0),
+        })
+    }
+
+    /// Does what a committed catalog says of the group.
+    pub(super) fn follow(&self, node: &Setting, catalog: &Arc<Catalog>) {
+        let has_begun = self.supervised.setup.borrow().is_some();
+        let Some(setup) = Setup::new(node.clone(), catalog.clone(), self.id, self.seat.clone()) else {
+            if has_begun {
+                self.is_dropped.store(true, Ordering::Relaxed);
+                self.stop();
+            }
+            return;
+        };
+        if self.supervised.setup.borrow().as_ref().is_some_and(|known| known.is_like(&setup)) {
+            return;
+        }
+        let capacities =
+            setup.members.iter().filter_map(|member| node.sites.upgrade()?.get(*member).ok()?.site.capacity());
+        *self.capacity.lock() = capacities.min_by_key(|capacity| capacity.branches);
+        self.supervised.setup.send_replace(Some(Arc::new(setup)));
+        if !has_begun {
+            self.seat.vacate();
+            tokio::spawn(supervise::run(self.supervised.clone(), self.seat.clone()));
+        }
+    }
+
+    /// Ends its driver, for good.
+    pub(super) fn stop(&self) {
+        self.supervised.stopped.cancel();
+    }
+
+    /// How it is; `None`: it is not part of the catalog in force.
+    pub(super) fn info(&self) -> Option<GroupInfo> {
+        let setup = self.supervised.setup.borrow().clone().filter(|_| !self.is_dropped.load(Ordering::Relaxed))?;
+        let driver = self.supervised.driver.lock().clone();
+        Some(status::of(&setup, driver.as_deref(), &self.seat.now()))
+    }
+
+    /// As [`atoll_ports::cluster::Cluster::elect`].
+    pub(super) async fn elect(&self, policy: Option<&str>) -> Result<GroupElection> {
+        election::elect(&*self.leader().await?, policy, &self.supervised.wanted).await
+    }
+
+    async fn leader(&self) -> Result<Arc<Leader>> {
+        if let Some(Some(leader)) = self.supervised.stopped.run_until_cancelled(self.seat.leader()).await {
+            return Ok(leader);
+        }
+        let problem = self.info().and_then(|info| info.problem);
+        Err(unavailable(&self.name, problem.as_deref().unwrap_or("it has no leader")))
+    }
+
+    /// The member that leads, or has led last.
+    fn last_leader(&self) -> Option<Arc<Leader>> {
+        self.seat.now().leader
+    }
+
+    /// A follower that shows all that is committed, if one does soon.
+    async fn follower(&self, leader: &Leader) -> Option<Place> {
+        let Place { driver, member, .. } = &leader.place;
+        let choose = |state: &State| {
+            let is_fit =
+                |k: &&super::driver::Known| k.is_well(driver.setup.options.patience) && k.applied >= state.horizon();
+            let followers =
+                state.those(Progress::votes).filter(|known| known.member.id() != member.id()).filter(is_fit);
+            let followers: Vec<_> = followers.collect();
+            let chosen = followers.get(self.turn.fetch_add(1, Ordering::Relaxed) % followers.len().max(1))?;
+            Some(Place::new(driver.clone(), chosen.member.clone(), chosen.session.clone()))
+        };
+        let place = driver.look(choose)?;
+        timeout(CATCH_UP, place.catch_up()).await.ok()?.ok()?;
+        Some(place)
+    }
+}
+
+impl Drop for GroupSite {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+impl fmt::Debug for GroupSite {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "GroupSite({})", self.name)
+    }
+}
+
+#[async_trait]
+impl Site for GroupSite {
+    fn id(&self) -> SiteId {
+        self.id
+    }
+
+    fn engine(&self) -> SiteEngine {
+        SiteEngine::Quorum
+    }
+
+    fn participant(&self) -> ParticipantId {
+        ParticipantId(self.id.0)
+    }
+
+    fn is_down(&self) -> bool {
+        self.seat.is_abandoned()
+    }
+
+    fn capacity(&self) -> Option<Capacity> {
+        *self.capacity.lock()
+    }
+
+    fn round_trip(&self) -> Option<Duration> {
+        self.last_leader()?.place.member.site.round_trip()
+    }
+
+    async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>> {
+        let leader = self.leader().await?;
+        if options.read_consistency == ReadConsistency::Follower
+            && let Some(follower) = self.follower(&leader).await
+        {
+            return GroupBranch::begin(follower, None, BranchOptions { read_only: true, ..options }).await;
+        }
+        if options.isolation == Isolation::Serializable {
+            // What those have read, only the leader knew at which they ran.
+            let are_ended = |_: &State| {
+                leader.inherited.iter().all(|name| !leader.prepared.lock().contains_key(name)).then_some(())
+            };
+            let late = |_| unavailable(&self.name, "transactions of its last leader are in doubt");
+            leader
+                .place
+                .ask(async { Ok(timeout(BranchOptions::LOCK_TIMEOUT, leader.place.driver.until(are_ended)).await) })
+                .await?
+                .map_err(late)?;
+        }
+        GroupBranch::begin(leader.place.clone(), Some(leader), options).await
+    }
+
+    async fn read(&self, at: &Replica, key: &[Value], wanted: &[usize]) -> Result<Option<Row>> {
+        let place = &self.leader().await?.place;
+        place.ask(place.member.site.read(&place.member.copy(at), key, wanted)).await
+    }
+
+    fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
+        let known = self.last_leader().map(|leader| leader.place.member.site.statistics(fragment));
+        // Each member counts for itself, so no two answers promise the same content.
+        FragmentStatistics {
+            modifications: crate::coordinator::wall_clock().cast_unsigned(),
+            ..known.unwrap_or_default()
+        }
+    }
+
+    /// Returns when all members have purged it: one that did so later might meet a new copy there.
+    async fn purge(&self, fragment: FragmentId) -> Result<()> {
+        if self.is_dropped.load(Ordering::Relaxed) {
+            // Its members are purged as sites.
+            return Ok(());
+        }
+        let leader = self.leader().await?;
+        GroupBranch::purge(leader.clone(), fragment).await?;
+        let driver = &leader.place.driver;
+        let (members, committed) = driver
+            .look(|state| (state.those(|_| true).map(|k| k.member.id()).collect::<Vec<_>>(), state.log.committed()));
+        let applied =
+            timeout(CATCH_UP, try_join_all(members.into_iter().map(|member| driver.applied(member, committed)))).await;
+        applied.ok().and_then(Result::ok).map(drop).ok_or_else(|| unavailable(&self.name, "a member lags"))
+    }
+
+    fn answers_queries(&self) -> bool {
+        // Another node's engine gains nothing over this one's here: whoever is far from the driver asks that.
+        self.last_leader().is_some_and(|leader| leader.place.member.site.engine() != SiteEngine::Embedded)
+    }
+
+    fn statement(&self, query: &SiteQuery) -> Result<String> {
+        let leader = self.last_leader().ok_or_else(|| Error::unsupported("a query at a group without a leader"))?;
+        let member = &leader.place.member;
+        member.site.statement(&query.clone().map_replicas(|at| Ok::<_, Error>(member.copy(&at)))?)
+    }
+
+    async fn tables(&self, schema: &str) -> Result<Vec<SiteTable>> {
+        self.leader().await?.place.member.site.tables(schema).await
+    }
+
+    async fn waits(&self) -> Result<Vec<(u64, u64)>> {
+        let Some(leader) = self.seat.now().serving().cloned() else { return Ok(vec![]) };
+        leader.place.member.site.waits().await
+    }
+
+    async fn in_doubt(&self) -> Result<Vec<PreparedName>> {
+        while !self.is_dropped.load(Ordering::Relaxed) {
+            let leader = self.leader().await?;
+            let mut names: Vec<PreparedName> = leader.prepared.lock().keys().cloned().collect();
+            if !leader.place.over.is_cancelled() {
+                names.sort();
+                return Ok(names);
+            }
+        }
+        Ok(vec![])
+    }
+
+    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<Finished> {
+        while !self.is_dropped.load(Ordering::Relaxed) {
+            match self.leader().await?.finish(name.clone(), commit).await {
+                Err(error) if error.kind() == ErrorKind::SerializationFailure => {}
+                finished => return finished,
+            }
+        }
+        Ok(Finished::Now)
+    }
+}

@@ -1,0 +1,126 @@
+//! What is shown of a group.
+
+use super::driver::{Driver, Known, State};
+use super::leader::Occupancy;
+use super::supervise::Setup;
+use atoll_model::{Error, Site as Definition};
+use atoll_ports::group::{GroupInfo, MemberInfo, Role};
+use atoll_protocol::group::Progress;
+use std::time::Duration;
+
+/// A group of which only the definition is known, and why.
+pub(super) fn unknown(group: &Definition, why: &Error) -> Option<GroupInfo> {
+    let options = group.group()?;
+    let commit_quorum = options.quorum.size(options.members.len());
+    let member = |name: &String| MemberInfo {
+        name: name.clone(),
+        role: Role::Down,
+        problem: Some("nothing is known of it".to_owned()),
+        stored: 0,
+        applied: 0,
+        lag: 0,
+        latency: None,
+        uptime: Duration::ZERO,
+        crashes: 0,
+    };
+    Some(GroupInfo {
+        site: group.id,
+        name: group.name.clone(),
+        problem: Some(in_words(why)),
+        leader: None,
+        leader_since: None,
+        elections: 0,
+        epoch: 0,
+        committed: 0,
+        quorum: options.quorum.name().to_owned(),
+        commit_quorum,
+        seal_quorum: options.members.len() + 1 - commit_quorum,
+        election: options.election.clone(),
+        in_doubt: 0,
+        members: options.members.iter().map(member).collect(),
+    })
+}
+
+/// A group, by its driver or the reason that it has none.
+pub(super) fn of(setup: &Setup, driver: Result<&Driver, &Error>, seat: &Occupancy) -> Option<GroupInfo> {
+    let driver = match driver {
+        Ok(driver) => driver,
+        Err(why) => return Some(GroupInfo { elections: seat.elections, ..unknown(&setup.group, why)? }),
+    };
+    let leader = seat.serving();
+    Some(driver.look(|state| {
+        let (log, leads) = (&state.log, leader.map(|leader| leader.place.member.id()));
+        let problem = match leader {
+            _ if !log.has_quorum() => Some(too_few(state)),
+            None => Some("a leader is being chosen".to_owned()),
+            Some(_) => None,
+        };
+        GroupInfo {
+            site: setup.group.id,
+            name: setup.group.name.clone(),
+            problem,
+            leader: leader.map(|leader| leader.place.member.name.clone()),
+            leader_since: leader.map(|leader| leader.since),
+            elections: seat.elections,
+            epoch: driver.epoch,
+            committed: log.committed(),
+            quorum: setup.options.quorum.name().to_owned(),
+            commit_quorum: log.rule().commit_quorum(),
+            seal_quorum: log.rule().seal_quorum(),
+            election: setup.options.election.clone(),
+            in_doubt: state.in_doubt.len(),
+            members: setup
+                .listed(state)
+                .into_iter()
+                .map(|known| member(state, known, leads == Some(known.member.id())))
+                .collect(),
+        }
+    }))
+}
+
+fn member(state: &State, known: &Known, leads: bool) -> MemberInfo {
+    let progress = state.log.progress(known.member.id()).cloned().unwrap_or_default();
+    // The leader has its effects before they are counted as applied.
+    let applied = if leads { state.log.committed() } else { known.applied };
+    MemberInfo {
+        name: known.member.name.clone(),
+        role: match () {
+            () if leads => Role::Leader,
+            () if progress.votes() => Role::Follower,
+            () if progress.follows() => Role::Learner,
+            () if progress.is_rebuilding() => Role::Rebuilding,
+            () => Role::Down,
+        },
+        problem: known.problem.as_ref().map(in_words),
+        stored: progress.matched,
+        applied,
+        lag: state.log.committed().saturating_sub(applied),
+        latency: known.latency.filter(|_| progress.follows()),
+        uptime: known.up_since.map_or(Duration::ZERO, |since| since.elapsed()),
+        crashes: known.crashes,
+    }
+}
+
+/// Why nothing can be committed.
+pub(super) fn too_few(state: &State) -> String {
+    let (rule, missing) = (state.log.rule(), state.those(|progress: &Progress| !progress.votes()));
+    if state.log.adopted_from().is_none() {
+        let silent = missing.filter(|known| known.problem.is_some()).map(|known| known.member.name.as_str());
+        let silent = silent.map(|name| format!("; {name} does not answer")).collect::<String>();
+        return format!("it opens when {} members with their data answer{silent}", rule.seal_quorum());
+    }
+    let missing: Vec<&str> = missing.map(|known| known.member.name.as_str()).collect();
+    format!(
+        "a commit takes {} of its {} members, and these are missing: {}",
+        rule.commit_quorum(),
+        rule.members.len(),
+        missing.join(", ")
+    )
+}
+
+fn in_words(error: &Error) -> String {
+    match error.hint_text().filter(|_| error.kind() != atoll_model::ErrorKind::SiteUnavailable) {
+        Some(hint) => format!("{}. {hint}", error.message()),
+        None => error.message().to_owned(),
+    }
+}

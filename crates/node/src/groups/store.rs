@@ -1,0 +1,445 @@
+//! What a member keeps of its group, in one table of its own: written through the port, so it is the same at every engine.
+//!
+//! | kind of row | key | body |
+//! |---|---|---|
+//! | promise | | [`Promise`]: whose it is, the epoch, what it counts for, the history, how far the log is trimmed |
+//! | applied | | [`Applied`] |
+//! | probe | | when it was last asked whether it writes |
+//! | mark | epoch, number | nothing |
+//! | definition | fragment | the table by which a copy was made |
+//! | batch | index, piece | a piece of the batch |
+//!
+//! Invariant: whoever changes the log has the lock of the promise, and has found its own epoch there. So a seal comes after all that older epochs do, or
+//! before and they do nothing.
+
+use super::entry::{self, Batch, Mark, damaged};
+use crate::rows;
+use atoll_model::{
+    ClusterId, Column, ColumnId, Error, ErrorKind, FragmentId, Fragmentation, OnReplicaDown, ReadBalance, RelationId,
+    Replication, Result, Row, SiteEngine, SiteId, SqlType, Table, Value,
+};
+use atoll_ports::site::{Branch, BranchOptions, KeyRange, LockMode, LockWait, Replica, RowChange, ScanRequest, Site};
+use atoll_protocol::group::{Epoch, History, Index, MemberLog, Standing};
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Bytes of a row of a batch: well within what servers take in a packet.
+const PIECE: usize = 256 << 10;
+/// Bytes of batches that are read or stored at a time, unless one is larger.
+pub(super) const PORTION: usize = 4 << 20;
+/// Rows that are read or deleted at a time.
+const ROWS: usize = 128;
+/// How long a member's own business waits for a lock before it begins anew.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The first column of the key.
+#[derive(Clone, Copy)]
+enum Kind {
+    Promise,
+    Applied,
+    Probe,
+    Mark,
+    Definition,
+    Batch,
+}
+
+/// Whose a table is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Owner {
+    pub(super) cluster: ClusterId,
+    pub(super) group: SiteId,
+    pub(super) member: SiteId,
+}
+
+/// What a member has promised, and knows of its log.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Promise {
+    owner: Owner,
+    epoch: Epoch,
+    pub(super) standing: Standing,
+    pub(super) history: History,
+    pub(super) trimmed: Index,
+}
+
+/// How far a member's rows are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Applied {
+    /// They show all batches up to this one, and of later ones the entries whose marks are there.
+    pub(super) index: Index,
+    /// As that batch has it.
+    pub(super) checkpoint: Index,
+}
+
+/// The fragment in which members keep a group's log: sites and fragments have their ids from one space.
+pub(crate) fn log_fragment(group: SiteId) -> FragmentId {
+    FragmentId(group.0)
+}
+
+/// The table at one member.
+pub(super) struct Store {
+    site: Arc<dyn Site>,
+    at: Replica,
+    owner: Owner,
+}
+
+impl Store {
+    pub(super) fn new(site: Arc<dyn Site>, owner: Owner, id: RelationId, group: &str) -> Store {
+        // Only embedded sites need a declared key to refuse a row twice; at servers it would cost a lock of the value.
+        let table = table(id, group, site.engine() == SiteEngine::Embedded);
+        Store { at: Replica { site: owner.member, fragment: log_fragment(owner.group), table }, site, owner }
+    }
+
+    /// A transaction for the member's own business.
+    pub(super) async fn begin(&self) -> Result<Arc<dyn Branch>> {
+        self.site.begin(BranchOptions { lock_timeout: LOCK_TIMEOUT, ..BranchOptions::default() }).await
+    }
+
+    /// One that only reads.
+    pub(super) async fn read(&self) -> Result<Arc<dyn Branch>> {
+        self.site.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await
+    }
+
+    /// Whether the member has the table, with its rows.
+    ///
+    /// # Errors
+    /// `DuplicateTable`: it is another one's.
+    pub(super) async fn exists(&self) -> Result<bool> {
+        match self.get::<Promise>(&*self.read().await?, Kind::Promise).await {
+            Ok(Some(promise)) => self.check_owner(&promise).map(|()| true),
+            Ok(None) => Ok(false),
+            Err(error) if matches!(error.kind(), ErrorKind::UndefinedTable | ErrorKind::InvalidCatalog) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Makes the table with an empty log, in a transaction that is left to the caller.
+    pub(super) async fn create(&self, epoch: Epoch, standing: Standing) -> Result<Arc<dyn Branch>> {
+        let branch = self.begin().await?;
+        branch.define(&self.at, None).await?;
+        let promise = Promise { owner: self.owner, epoch, standing, history: History::default(), trimmed: 0 };
+        let rows = [
+            row(Kind::Promise, 0, 0, entry::encode(&promise)?),
+            row(Kind::Applied, 0, 0, entry::encode(&Applied::default())?),
+            row(Kind::Probe, 0, 0, vec![]),
+        ];
+        branch.apply(&self.at, rows.map(RowChange::Insert).into()).await?;
+        Ok(branch)
+    }
+
+    /// Removes the table.
+    pub(super) async fn purge(&self) -> Result<()> {
+        self.site.purge(self.at.fragment).await
+    }
+
+    fn check_owner(&self, promise: &Promise) -> Result<()> {
+        if promise.owner == self.owner {
+            return Ok(());
+        }
+        let is_ours = promise.owner.cluster == self.owner.cluster;
+        Err(shared_with(if is_ours { "another member" } else { "another Atoll" }))
+    }
+
+    /// Promises to refuse older epochs.
+    ///
+    /// # Errors
+    /// `CoordinatorChanged`: a later one was promised.
+    pub(super) async fn seal(&self, epoch: Epoch) -> Result<MemberLog> {
+        let branch = self.begin().await?;
+        let (old, promise) = self.lock::<Promise>(&*branch, Kind::Promise).await?;
+        self.check_owner(&promise)?;
+        if promise.epoch > epoch {
+            return Err(fenced());
+        }
+        self.replace(&*branch, old, &Promise { epoch, ..promise.clone() }).await?;
+        // With the lock, no append is under way.
+        branch.begin_statement();
+        let newest = ScanRequest { reverse: true, limit: Some(1), ..keys(all_of(Kind::Batch)) };
+        let newest = self.scan(&*branch, newest)?.try_collect::<Vec<_>>().await?;
+        branch.commit().await?;
+        let Promise { standing, history, trimmed, .. } = promise;
+        Ok(MemberLog { standing, history, trimmed, last: newest.first().map_or(0, |key| number(key, 1)).max(trimmed) })
+    }
+
+    /// Has the branch change the log, or the promise, in an epoch.
+    ///
+    /// # Errors
+    /// `CoordinatorChanged`: a later one was promised.
+    async fn enter(&self, branch: &dyn Branch, epoch: Epoch) -> Result<(Row, Promise)> {
+        let (row, promise) = self.lock::<Promise>(branch, Kind::Promise).await?;
+        match promise.epoch.cmp(&epoch) {
+            std::cmp::Ordering::Equal => Ok((row, promise)),
+            std::cmp::Ordering::Greater => Err(fenced()),
+            std::cmp::Ordering::Less => Err(damaged("it has forgotten its promise")),
+        }
+    }
+
+    /// Changes the promise, and commits the branch.
+    pub(super) async fn amend(
+        &self,
+        branch: &dyn Branch,
+        epoch: Epoch,
+        change: impl FnOnce(&mut Promise),
+    ) -> Result<()> {
+        let (old, mut promise) = self.enter(branch, epoch).await?;
+        change(&mut promise);
+        self.replace(branch, old, &promise).await?;
+        branch.commit().await.map(drop)
+    }
+
+    /// Drops the batches after one, and stores the history of those that will follow.
+    pub(super) async fn align(&self, epoch: Epoch, keep: Index, history: History) -> Result<()> {
+        let branch = self.begin().await?;
+        self.enter(&*branch, epoch).await?;
+        branch.begin_statement();
+        let tail = self.scan(&*branch, keys(batches(keep + 1, Index::MAX >> 1)))?.try_collect::<Vec<_>>().await?;
+        self.delete(&*branch, &tail).await?;
+        self.amend(&*branch, epoch, |promise| promise.history = history).await
+    }
+
+    /// Stores batches that follow the last one.
+    pub(super) async fn append(&self, epoch: Epoch, batches: &[Batch]) -> Result<()> {
+        let pieces = batches.iter().flat_map(|batch| {
+            let piece = |(bytes, piece): (&[u8], u64)| row(Kind::Batch, batch.index, piece, bytes.to_vec());
+            batch.body.chunks(PIECE).zip(0..).map(piece).map(RowChange::Insert)
+        });
+        let pieces = pieces.collect();
+        let branch = self.begin().await?;
+        self.enter(&*branch, epoch).await?;
+        branch.apply(&self.at, pieces).await?;
+        branch.commit().await.map(drop)
+    }
+
+    /// Batches from `first` on, up to `last` and about a [`PORTION`]; one at least.
+    pub(super) async fn batches(&self, first: Index, last: Index) -> Result<Vec<Batch>> {
+        let branch = self.read().await?;
+        // Some engines read ahead whatever is asked for.
+        let mut rows = self.scan(&*branch, whole(batches(first, last.min(first + 1023))))?;
+        let (mut found, mut bytes) = (Vec::<Vec<u8>>::new(), 0);
+        while let Some(row) = rows.try_next().await? {
+            let (next, piece) = (first + found.len() as u64, body(&row));
+            match (number(&row, 1), number(&row, 2), found.last_mut()) {
+                (_, 0, _) if bytes >= PORTION => break,
+                (index, 0, _) if index == next => found.push(piece.to_vec()),
+                (index, 1.., Some(begun)) if index + 1 == next => begun.extend_from_slice(piece),
+                _ => break,
+            }
+            bytes += piece.len();
+        }
+        if found.is_empty() {
+            return Err(damaged(format!("it lacks batch {first}")));
+        }
+        Ok(found.into_iter().zip(first..).map(|(body, index)| Batch { index, body: body.into() }).collect())
+    }
+
+    /// Deletes some of the batches after `from` that are trimmed. The answer is up to which none is left.
+    pub(super) async fn collect_garbage(&self, from: Index) -> Result<Index> {
+        let branch = self.begin().await?;
+        let trimmed = self.get::<Promise>(&*branch, Kind::Promise).await?.map_or(0, |promise| promise.trimmed);
+        let some = ScanRequest { limit: Some(8 * ROWS), ..keys(batches(from + 1, trimmed.max(from + 1))) };
+        let mut garbage = self.scan(&*branch, some)?.try_collect::<Vec<_>>().await?;
+        garbage.retain(|key| number(key, 1) <= trimmed);
+        self.delete(&*branch, &garbage).await?;
+        branch.commit().await?;
+        Ok(garbage.get(8 * ROWS - 1).map_or(trimmed, |key| number(key, 1) - 1))
+    }
+
+    /// Writes, durably, to show that the member can.
+    pub(super) async fn probe(&self) -> Result<()> {
+        let branch = self.begin().await?;
+        let old = self.lock_row(&*branch, key(Kind::Probe, 0, 0)).await?.ok_or_else(lost)?;
+        self.replace(&*branch, old, &crate::coordinator::wall_clock()).await?;
+        branch.commit().await.map(drop)
+    }
+
+    /// How far the rows are that a branch sees.
+    pub(super) async fn applied(&self, branch: &dyn Branch) -> Result<Applied> {
+        self.get(branch, Kind::Applied).await?.ok_or_else(lost)
+    }
+
+    /// Has the branch move [`Applied`] on, unless somebody else has.
+    pub(super) async fn advance(&self, branch: &dyn Branch, from: Applied, to: Applied) -> Result<()> {
+        let (old, found) = self.lock::<Applied>(branch, Kind::Applied).await?;
+        if found != from {
+            return Err(Error::new(ErrorKind::SerializationFailure, "batches were applied meanwhile"));
+        }
+        self.replace(branch, old, &to).await
+    }
+
+    /// Writes marks. That waits for a transaction which has written one of them, and fails if that commits.
+    pub(super) async fn mark(&self, branch: &dyn Branch, marks: &[Mark]) -> Result<()> {
+        let insert = |mark: &Mark| RowChange::Insert(row(Kind::Mark, mark.epoch, mark.number, vec![]));
+        branch.apply(&self.at, marks.iter().map(insert).collect()).await
+    }
+
+    /// Deletes marks. The answer is those that were there.
+    pub(super) async fn unmark(&self, branch: &dyn Branch, marks: &[Mark]) -> Result<Vec<Mark>> {
+        let keys: Vec<_> = marks.iter().map(|mark| key(Kind::Mark, mark.epoch, mark.number)).collect();
+        Ok(self.delete_some(branch, &keys).await?.iter().map(|key| mark(key)).collect())
+    }
+
+    /// The marks that a branch sees.
+    pub(super) async fn marks(&self, branch: &dyn Branch) -> Result<Vec<Mark>> {
+        self.scan(branch, keys(all_of(Kind::Mark)))?.map_ok(|key| mark(&key)).try_collect().await
+    }
+
+    /// The fragments that a branch sees, each with its table as it was logged.
+    pub(super) async fn definitions(&self, branch: &dyn Branch) -> Result<Vec<(FragmentId, String)>> {
+        let read = |row: Result<Row>| {
+            let row = row?;
+            Ok((FragmentId(u32::try_from(number(&row, 1)).map_err(damaged)?), entry::decode(body(&row))?))
+        };
+        self.scan(branch, whole(all_of(Kind::Definition)))?.map(read).try_collect().await
+    }
+
+    /// Notes a fragment's table, or that the fragment is gone. The answer is whether it had one.
+    pub(super) async fn define(&self, branch: &dyn Branch, fragment: FragmentId, table: Option<&str>) -> Result<bool> {
+        let old = self.lock_row(branch, key(Kind::Definition, fragment.0.into(), 0)).await?;
+        let new = table.map(|table| entry::encode(&table)).transpose()?;
+        let had_one = old.is_some();
+        let change = crate::copies::change(old, new.map(|body| row(Kind::Definition, fragment.0.into(), 0, body)));
+        branch.apply(&self.at, change.into_iter().collect()).await?;
+        Ok(had_one)
+    }
+
+    async fn get<T: DeserializeOwned>(&self, branch: &dyn Branch, kind: Kind) -> Result<Option<T>> {
+        branch.get(&self.at, &key(kind, 0, 0)).await?.map(|row| entry::decode(body(&row))).transpose()
+    }
+
+    async fn lock<T: DeserializeOwned>(&self, branch: &dyn Branch, kind: Kind) -> Result<(Row, T)> {
+        let row = self.lock_row(branch, key(kind, 0, 0)).await?.ok_or_else(lost)?;
+        let value = entry::decode(body(&row))?;
+        Ok((row, value))
+    }
+
+    async fn lock_row(&self, branch: &dyn Branch, key: Vec<Value>) -> Result<Option<Row>> {
+        let mut locked = branch.lock(&self.at, &[key], LockMode::Exclusive, LockWait::Wait).await?;
+        Ok(locked.pop().and_then(|locked| locked.row))
+    }
+
+    async fn replace(&self, branch: &dyn Branch, old: Row, value: &(impl Serialize + Sync)) -> Result<()> {
+        let new = old[..3].iter().cloned().chain([Value::Bytea(entry::encode(value)?)]).collect();
+        branch.apply(&self.at, vec![RowChange::Update { old, new }]).await
+    }
+
+    /// Deletes rows that may be large.
+    async fn delete(&self, branch: &dyn Branch, keys: &[Vec<Value>]) -> Result<()> {
+        for keys in keys.chunks(ROWS) {
+            self.delete_some(branch, keys).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes rows in one call. The answer is the keys of those that were there.
+    async fn delete_some(&self, branch: &dyn Branch, keys: &[Vec<Value>]) -> Result<Vec<Vec<Value>>> {
+        if keys.is_empty() {
+            return Ok(vec![]);
+        }
+        let locked = branch.lock(&self.at, keys, LockMode::Exclusive, LockWait::Wait).await?;
+        let rows: Vec<Row> = locked.into_iter().filter_map(|locked| locked.row).collect();
+        let found = rows.iter().map(|row| row[..3].to_vec()).collect();
+        branch.apply(&self.at, rows.into_iter().map(RowChange::Delete).collect()).await?;
+        Ok(found)
+    }
+
+    fn scan(&self, branch: &dyn Branch, request: ScanRequest) -> Result<BoxStream<'static, Result<Row>>> {
+        let (table, columns) = (self.at.table.clone(), request.columns.len());
+        let rows = branch.scan(&self.at, request)?.map(move |batch| {
+            let types: Vec<&SqlType> = table.columns[..columns].iter().map(|column| &column.ty).collect();
+            Ok::<_, Error>(stream::iter(rows::of_batch(&batch?, &types)?.into_iter().map(Ok)))
+        });
+        Ok(rows.try_flatten().boxed())
+    }
+}
+
+fn table(id: RelationId, group: &str, declares_key: bool) -> Arc<Table> {
+    let columns = [("kind", SqlType::Int8), ("a", SqlType::Int8), ("b", SqlType::Int8), ("body", SqlType::Bytea)];
+    let column = |((name, ty), id): ((&str, SqlType), u16)| Column {
+        id: ColumnId(id),
+        name: name.to_owned(),
+        ty,
+        not_null: true,
+        default: None,
+        missing: Value::Null,
+        generated: None,
+        hidden: false,
+    };
+    Arc::new(Table {
+        id,
+        name: format!("log of replica group {group}"),
+        columns: columns.into_iter().zip(1..).map(column).collect(),
+        next_column: 5,
+        next_index: 1,
+        key: [1, 2, 3].map(ColumnId).into(),
+        primary_key: declares_key.then(|| "log_pkey".to_owned()),
+        indexes: vec![],
+        checks: vec![],
+        foreign_keys: vec![],
+        fragmentation: Fragmentation::None,
+        fragments: vec![],
+        replication: Replication::All,
+        read_balance: ReadBalance::RoundRobin,
+        on_replica_down: OnReplicaDown::Refuse,
+    })
+}
+
+fn key(kind: Kind, a: u64, b: u64) -> Vec<Value> {
+    [kind as u64, a, b].map(|part| Value::Int8(part.cast_signed())).into()
+}
+
+fn row(kind: Kind, a: u64, b: u64, body: Vec<u8>) -> Row {
+    let mut row = key(kind, a, b);
+    row.push(Value::Bytea(body));
+    row
+}
+
+fn number(row: &[Value], at: usize) -> u64 {
+    row[at].as_i64().unwrap_or_default().cast_unsigned()
+}
+
+fn mark(key: &[Value]) -> Mark {
+    Mark { epoch: number(key, 1), number: number(key, 2) }
+}
+
+fn body(row: &Row) -> &[u8] {
+    match row.last() {
+        Some(Value::Bytea(body)) => body,
+        _ => &[],
+    }
+}
+
+fn all_of(kind: Kind) -> KeyRange {
+    KeyRange::prefix(key(kind, 0, 0)[..1].to_vec())
+}
+
+fn batches(first: Index, last: Index) -> KeyRange {
+    let [lower, upper] = [first, last].map(|index| Bound::Included(key(Kind::Batch, index, 0)[..2].to_vec()));
+    KeyRange { lower, upper }
+}
+
+fn keys(range: KeyRange) -> ScanRequest {
+    ScanRequest { columns: vec![0, 1, 2], ..whole(range) }
+}
+
+fn whole(range: KeyRange) -> ScanRequest {
+    ScanRequest { columns: vec![0, 1, 2, 3], index: None, range, reverse: false, limit: None, batch_size: ROWS }
+}
+
+fn fenced() -> Error {
+    Error::new(ErrorKind::CoordinatorChanged, "a later driver has sealed the member")
+}
+
+fn lost() -> Error {
+    damaged("it has lost the group's table")
+}
+
+/// Two that must not have, have their tables in the same place.
+pub(super) fn shared_with(whom: &str) -> Error {
+    Error::new(ErrorKind::DuplicateTable, format!("it keeps its tables in the same place as {whom}")).hint(
+        "Each member needs a server of its own. Several Atolls at one server each need a \"schema\" of their own.",
+    )
+}
