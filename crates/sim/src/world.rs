@@ -74,7 +74,7 @@ struct Node<P: Process> {
     settings: P::Settings,
     disk: Disk,
     /// Counts its starts.
-    epoch: u32,
+    run: u32,
     running: Option<Running<P>>,
     paused_until: Moment,
 }
@@ -104,7 +104,7 @@ enum What<P: Process> {
     /// A sync ends.
     Sync {
         node: NodeId,
-        epoch: u32,
+        run: u32,
         number: u64,
         through: u64,
     },
@@ -124,13 +124,8 @@ enum Trouble {
 impl<P: Process> World<P> {
     /// A world with a node for each of the settings, all of them running.
     pub fn new(seed: u64, faults: Faults, settings: Vec<P::Settings>, trace: Trace) -> World<P> {
-        let node = |settings| Node {
-            settings,
-            disk: Disk::default(),
-            epoch: 0,
-            running: None,
-            paused_until: Moment::default(),
-        };
+        let node =
+            |settings| Node { settings, disk: Disk::default(), run: 0, running: None, paused_until: Moment::default() };
         let mut world = World {
             now: Moment::default(),
             rng: Rng::new(seed),
@@ -181,8 +176,8 @@ impl<P: Process> World<P> {
 
     /// Somebody at a node wants something, now. If nobody is there, nothing comes of it.
     pub fn command(&mut self, node: NodeId, command: P::Command) {
-        let epoch = self.nodes[usize::from(node.0)].epoch;
-        self.schedule(Duration::ZERO, What::Event(node, epoch, Event::Command(command)));
+        let run = self.nodes[usize::from(node.0)].run;
+        self.schedule(Duration::ZERO, What::Event(node, run, Event::Command(command)));
     }
 
     /// The next thing that whoever watches has not been told yet.
@@ -200,10 +195,10 @@ impl<P: Process> World<P> {
         self.now = self.now.max(next.at);
         match next.what {
             What::Message { from, to, message } => self.arrives(from, to, message),
-            What::Event(node, epoch, event) => self.event(node, epoch, event),
-            What::Sync { node, epoch, number, through } => self.sync_ends(node, epoch, number, through),
-            What::Start(node, epoch) => {
-                if self.nodes[usize::from(node.0)].epoch == epoch {
+            What::Event(node, run, event) => self.event(node, run, event),
+            What::Sync { node, run, number, through } => self.sync_ends(node, run, number, through),
+            What::Start(node, run) => {
+                if self.nodes[usize::from(node.0)].run == run {
                     self.start(node);
                 }
             }
@@ -242,9 +237,9 @@ impl<P: Process> World<P> {
         }
         let clock = LocalClock::start(self.now, self.faults.drift, &mut self.rng);
         let seed = self.rng.bits();
-        let Node { settings, disk, epoch, running, .. } = &mut self.nodes[at];
-        *epoch += 1;
-        let run = Incarnation { node, run: *epoch };
+        let Node { settings, disk, run, running, .. } = &mut self.nodes[at];
+        *run += 1;
+        let run = Incarnation { node, run: *run };
         let now = clock.read(self.now);
         let (process, effects) = P::start(Boot { now, run, settings, disk, seed });
         *running = Some(Running { process, clock, alarm: None });
@@ -296,17 +291,17 @@ impl<P: Process> World<P> {
         if self.rng.chance(500)
             && let Some(delay) = self.network.delays(to, from.node, &mut self.rng).first()
         {
-            self.schedule(*delay, What::Event(from.node, from.epoch, Event::Refused(to, message)));
+            self.schedule(*delay, What::Event(from.node, from.run, Event::Refused(to, message)));
         }
     }
 
     /// Something happens to a run of a node, if that is still there.
-    fn event(&mut self, id: NodeId, epoch: u32, event: EventOf<P>) {
+    fn event(&mut self, id: NodeId, run: u32, event: EventOf<P>) {
         let node = &mut self.nodes[usize::from(id.0)];
-        let Some(running) = node.running.as_mut().filter(|_| node.epoch == epoch) else { return };
+        let Some(running) = node.running.as_mut().filter(|_| node.run == run) else { return };
         if self.now < node.paused_until {
             let rest = node.paused_until - self.now;
-            return self.schedule(rest, What::Event(id, epoch, event));
+            return self.schedule(rest, What::Event(id, run, event));
         }
         if matches!(event, Event::Alarm) {
             // One that an earlier alarm has taken the place of; if it were taken for the next, that would be set a second time.
@@ -337,9 +332,9 @@ impl<P: Process> World<P> {
                 Effect::Write(name, bytes) => self.nodes[usize::from(id.0)].disk.write(name, bytes),
                 Effect::Sync(number) => {
                     let node = &self.nodes[usize::from(id.0)];
-                    let (epoch, through) = (node.epoch, node.disk.last_write());
+                    let (run, through) = (node.run, node.disk.last_write());
                     let after = between(self.faults.sync_fastest, self.faults.sync_slowest, &mut self.rng);
-                    self.schedule(after, What::Sync { node: id, epoch, number, through });
+                    self.schedule(after, What::Sync { node: id, run, number, through });
                 }
                 Effect::Report(report) => {
                     self.say(format_args!("{id}: {report}"));
@@ -356,7 +351,7 @@ impl<P: Process> World<P> {
             self.counts.lost += 1;
             self.say(format_args!("{from} -> {to} lost: {message}"));
         }
-        let from = Incarnation { node: from, run: self.nodes[usize::from(from.0)].epoch };
+        let from = Incarnation { node: from, run: self.nodes[usize::from(from.0)].run };
         for delay in delays {
             self.schedule(delay, What::Message { from, to, message: message.clone() });
         }
@@ -370,17 +365,17 @@ impl<P: Process> World<P> {
         let at = running.clock.when(due).max(self.now);
         if running.alarm.is_none_or(|alarm| at < alarm) {
             running.alarm = Some(at);
-            let epoch = node.epoch;
-            self.schedule(at - self.now, What::Event(id, epoch, Event::Alarm));
+            let run = node.run;
+            self.schedule(at - self.now, What::Event(id, run, Event::Alarm));
         }
     }
 
     /// The disk does not stand still when the process does.
-    fn sync_ends(&mut self, id: NodeId, epoch: u32, number: u64, through: u64) {
+    fn sync_ends(&mut self, id: NodeId, run: u32, number: u64, through: u64) {
         let failed = self.rng.chance(self.faults.sync_failures);
         let node = &mut self.nodes[usize::from(id.0)];
         // After a crash there is nothing left to make durable.
-        if node.epoch != epoch || node.running.is_none() {
+        if node.run != run || node.running.is_none() {
             return;
         }
         let event = if failed {
@@ -391,7 +386,7 @@ impl<P: Process> World<P> {
             node.disk.synced(through);
             Event::Synced(number)
         };
-        self.event(id, epoch, event);
+        self.event(id, run, event);
     }
 
     // Trouble.
@@ -418,7 +413,7 @@ impl<P: Process> World<P> {
                     let length = often.length(&mut self.rng);
                     if self.is_up(node) {
                         self.crash(node);
-                        self.schedule(length, What::Start(node, self.nodes[usize::from(node.0)].epoch));
+                        self.schedule(length, What::Start(node, self.nodes[usize::from(node.0)].run));
                     }
                 }
             }
