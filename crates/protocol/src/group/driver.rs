@@ -1,16 +1,17 @@
 //! The driver of a group's log, for one epoch.
 //!
 //! Whoever runs it asks for each member what to do [next](Driver::next), does that, and [tells the answer](Driver::answered): one request at a time is under
-//! way at a member. The batches themselves are not here.
+//! way at a member. The batches themselves are not here: it keeps those that it has proposed until they are committed, as no member may have them.
 //!
 //! Invariants: a batch is committed by count only if it is of this epoch; only voters count; no member is asked to trim what it, or a member that is waited
-//! for, still needs.
+//! for, still needs; what has failed is followed by a seal; a voter is built anew only if the next driver can begin without it, or nothing else lets this one commit.
 
 use super::{Epoch, History, Index, MemberLog, Rule, Standing};
 use atoll_model::SiteId;
 use std::collections::BTreeMap;
 
-/// What a member is to do. Each but `Seal` is refused unless the member has promised exactly the driver's epoch.
+/// What a member is to do. Each but `Seal` is refused unless the member has promised exactly the driver's epoch: [`Answer::Fenced`] if it is a later one,
+/// [`Answer::Failed`] if an earlier one, as after a loss of its data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request {
     /// Promise to refuse older epochs, and tell of the log: [`Answer::Sealed`].
@@ -23,7 +24,7 @@ pub enum Request {
         history: History,
     },
     /// Store batches: `first`, and as many as is convenient up to `last`. They are taken from memory or from a [source](Driver::source), and
-    /// each must be of the epoch that the [history](Driver::history) has for it: [`Answer::Appended`].
+    /// each must be of the epoch that the [history](Driver::history) has for it: [`Answer::Appended`]. If `first` cannot be had now, it has failed.
     Append {
         /// The one that follows the member's last.
         first: Index,
@@ -35,6 +36,9 @@ pub enum Request {
     /// Become a voter.
     Admit,
     /// Become blank; get the rows of another member as of a checkpoint of that one's, an empty log that begins there, and the history; become a learner.
+    ///
+    /// The member keeps its promise, and stays as it is until a donor is found. That one [follows](Progress::follows), does not differ, and has promised this
+    /// epoch when its rows are read. It is the one with the latest checkpoint: the batches after another's may be gone.
     Rebuild(History),
 }
 
@@ -47,7 +51,7 @@ pub enum Answer {
     Appended(Index),
     /// It is done.
     Done,
-    /// It may have been done or not.
+    /// It may have been done or not. As the answer to a `Seal` that was not asked for, it tells of a member that is out of reach with no request under way.
     Failed,
     /// The member has promised a later epoch.
     Fenced,
@@ -65,12 +69,16 @@ pub struct Progress {
     pub trimmed: Index,
     /// It needs the batches up to here no more.
     pub checkpoint: Index,
+    /// Its rows are not what the log says. It stores batches and votes until it can be built anew, and is neither read nor a donor.
+    pub differs: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 enum Stage {
     #[default]
     Unsealed,
+    /// A request has failed, and it is not sealed again yet.
+    Lost,
     Sealed(MemberLog),
     /// Its log is a prefix of the driver's. A learner has all that it may have acknowledged when it has come to `admission`.
     Aligned {
@@ -94,6 +102,25 @@ impl Progress {
     /// Whether it is being built anew.
     pub fn is_rebuilding(&self) -> bool {
         self.stage == Stage::Rebuilding
+    }
+
+    /// Whether a new driver could count it, as far as is known.
+    fn is_sealed_voter(&self) -> bool {
+        self.standing == Standing::Voter && matches!(self.stage, Stage::Sealed(_) | Stage::Aligned { .. })
+    }
+
+    /// Whether a batch can be read from it, now or when it is aligned.
+    fn may_have(&self, index: Index) -> bool {
+        match &self.stage {
+            Stage::Unsealed => true,
+            Stage::Sealed(log) => log.trimmed < index && index <= log.last,
+            Stage::Aligned { .. } => self.trimmed < index && index <= self.matched,
+            Stage::Lost | Stage::Rebuilding => false,
+        }
+    }
+
+    fn rebuild(&mut self) {
+        *self = Progress { stage: Stage::Rebuilding, differs: self.differs, ..Progress::default() };
     }
 }
 
@@ -153,7 +180,8 @@ impl Driver {
         self.members.get(&member)
     }
 
-    /// Whether it can do nothing more: a later driver has begun, or the member whose log it has adopted was lost before that was committed.
+    /// Whether it can do nothing more: a later driver has begun, or the member whose log it has adopted was lost before that was committed, and enough
+    /// others are there for a new driver. Without these it waits for that member.
     pub fn is_over(&self) -> bool {
         self.is_over
     }
@@ -180,7 +208,7 @@ impl Driver {
 
     /// Whether enough members take batches for one to be committed.
     pub fn has_quorum(&self) -> bool {
-        self.reached(|progress| Index::from(progress.votes())) > 0
+        self.is_quorum(|progress| self.can_commit(progress))
     }
 
     /// Adds a batch to the log; `None`: none was adopted yet, or the driver is over.
@@ -192,7 +220,7 @@ impl Driver {
 
     /// A member from which a batch can be read.
     pub fn source(&self, index: Index) -> Option<SiteId> {
-        let has = |progress: &Progress| progress.follows() && progress.trimmed < index && index <= progress.matched;
+        let has = |progress: &Progress| progress.follows() && progress.may_have(index);
         self.members.iter().find(|(_, progress)| has(progress)).map(|(member, _)| *member)
     }
 
@@ -200,8 +228,9 @@ impl Driver {
     pub fn next(&self, member: SiteId) -> Option<Request> {
         let progress = self.members.get(&member).filter(|_| !self.is_over)?;
         match (&progress.stage, &self.log) {
-            (Stage::Unsealed, _) => Some(Request::Seal),
+            (Stage::Unsealed | Stage::Lost, _) => Some(Request::Seal),
             (_, None) => None,
+            _ if self.is_stranded(progress) => None,
             (Stage::Rebuilding, Some(log)) => Some(Request::Rebuild(log.history.clone())),
             (Stage::Sealed(theirs), Some(log)) => {
                 Some(Request::Align { keep: log.agreement(theirs)?, history: log.history.clone() })
@@ -232,10 +261,12 @@ impl Driver {
             (_, Answer::Fenced) => self.is_over = true,
             (Request::Seal, Answer::Sealed(theirs)) => {
                 (progress.standing, progress.trimmed, progress.matched) = (theirs.standing, theirs.trimmed, 0);
-                progress.checkpoint = progress.checkpoint.min(theirs.last);
+                progress.checkpoint = progress.checkpoint.min(theirs.last).max(theirs.trimmed);
                 progress.stage = Stage::Sealed(theirs);
             }
-            // It was found to differ while the request was under way.
+            // Also before a `Rebuild`: only a seal keeps the request from being carried out after that.
+            (_, Answer::Failed) => progress.stage = Stage::Lost,
+            // It was given up while the request was under way.
             (Request::Align { .. } | Request::Append { .. } | Request::Trim(_) | Request::Admit, _)
                 if progress.is_rebuilding() => {}
             (Request::Align { keep, .. }, Answer::Done) => {
@@ -245,26 +276,26 @@ impl Driver {
             (Request::Append { .. }, Answer::Appended(last)) => progress.matched = last,
             (Request::Trim(through), Answer::Done) => progress.trimmed = *through,
             (Request::Admit, Answer::Done) => progress.standing = Standing::Voter,
-            (Request::Rebuild(_), Answer::Done) => progress.stage = Stage::Unsealed,
-            _ => {
-                progress.stage = Stage::Unsealed;
-                self.is_over |= self.log.as_ref().is_some_and(|log| log.adopted_from == member && log.committed == 0);
-            }
+            (Request::Rebuild(_), Answer::Done) => (progress.stage, progress.differs) = (Stage::Unsealed, false),
+            _ => progress.stage = Stage::Lost,
         }
         self.advance();
     }
 
     /// A member has applied the batches up to this one, durably, and needs none of them any more.
+    ///
+    /// A checkpoint from before a `Rebuild` must not be told after the answer to the `Seal` that follows it: the new rows may be older.
     pub fn checkpointed(&mut self, member: SiteId, checkpoint: Index) {
         if let Some(progress) = self.members.get_mut(&member) {
             progress.checkpoint = checkpoint;
         }
     }
 
-    /// The rows of a member are not what the log says: it is built anew.
+    /// The rows of a member are not what the log says: it is built anew as soon as the group can spare it, and [differs](Progress::differs) until then.
     pub fn differs(&mut self, member: SiteId) {
-        if let Some(progress) = self.members.get_mut(&member).filter(|progress| progress.follows()) {
-            progress.rebuild();
+        if let Some(progress) = self.members.get_mut(&member).filter(|progress| progress.standing != Standing::Blank) {
+            progress.differs = true;
+            self.advance();
         }
     }
 
@@ -297,30 +328,80 @@ impl Driver {
         if self.log.is_none() {
             self.log = self.adopt();
         }
-        let Some(log) = &self.log else { return };
-        let is_trimmed = |index| self.members.values().any(|other| other.votes() && other.trimmed >= index);
-        let is_stranded = |progress: &Progress| match &progress.stage {
-            Stage::Sealed(theirs) => log.agreement(theirs).is_none(),
-            Stage::Aligned { .. } => is_trimmed(progress.matched + 1) && self.source(progress.matched + 1).is_none(),
-            Stage::Unsealed | Stage::Rebuilding => false,
-        };
-        let stranded: Vec<SiteId> = self.members.iter().filter(|(_, p)| is_stranded(p)).map(|(id, _)| *id).collect();
-        for member in stranded {
-            self.members.entry(member).and_modify(Progress::rebuild);
-        }
-        if let Some(change) = self.change.as_mut().filter(|change| change.joint_from.is_none()) {
-            let is_ready = |member: &SiteId| self.members.get(member).is_some_and(Progress::votes);
-            let mut new = change.next.members.difference(&self.rule.members);
-            let ready = change.next.members.iter().filter(|member| is_ready(member)).count();
-            // Otherwise commits would stop until they are.
-            if new.all(is_ready) && ready >= change.next.commit_quorum() {
-                change.joint_from = Some(log.last + 1);
-            }
+        let Some(&Log { adopted_from, opening, last, .. }) = self.log.as_ref() else { return };
+        if self.is_ready_for_change()
+            && let Some(change) = &mut self.change
+        {
+            change.joint_from = Some(last + 1);
         }
         let reached = self.reached(|progress| if progress.standing == Standing::Voter { progress.matched } else { 0 });
-        if let Some(log) = self.log.as_mut().filter(|log| reached >= log.opening) {
+        if let Some(log) = self.log.as_mut().filter(|_| reached >= opening) {
             log.committed = log.committed.max(reached);
         }
+        // One at a time: each leaves fewer voters for the next.
+        while let Some(member) = self.members.keys().copied().find(|member| self.is_to_be_rebuilt(*member)) {
+            self.members.entry(member).and_modify(Progress::rebuild);
+        }
+        let is_lost = self.members.get(&adopted_from).is_some_and(|progress| !progress.is_sealed_voter());
+        self.is_over |= self.committed() == 0 && is_lost && self.can_seal_without(adopted_from);
+    }
+
+    /// Whether the joint phase can begin. Any earlier, commits would stop, or a rule be stored by which no driver can begin.
+    fn is_ready_for_change(&self) -> bool {
+        let Some(Change { next, joint_from: None }) = &self.change else { return false };
+        let can_commit = |member| self.members.get(&member).is_some_and(|progress| self.can_commit(progress));
+        next.members.difference(&self.rule.members).all(|member| can_commit(*member))
+            && next.count(can_commit) >= next.commit_quorum()
+            && next.count(|member| self.is_sealed_voter(member)) >= next.seal_quorum()
+    }
+
+    /// Whether a member needs batches that are gone.
+    fn is_stranded(&self, progress: &Progress) -> bool {
+        match (&progress.stage, &self.log) {
+            (Stage::Sealed(theirs), Some(log)) => log.agreement(theirs).is_none(),
+            (Stage::Aligned { .. }, _) => {
+                let needed = progress.matched + 1;
+                self.members.values().any(|other| other.votes() && other.trimmed >= needed)
+                    && !self.members.values().any(|other| other.may_have(needed))
+            }
+            _ => false,
+        }
+    }
+
+    /// A voter that is built anew is as good as lost until it is admitted: with more than t of these, no driver could ever begin again.
+    fn is_to_be_rebuilt(&self, member: SiteId) -> bool {
+        let Some(progress) = self.members.get(&member) else { return false };
+        let is_stranded = self.is_stranded(progress);
+        if progress.standing != Standing::Voter {
+            return is_stranded || (progress.differs && progress.follows());
+        }
+        if is_stranded {
+            let will_commit = |other: &Progress| {
+                other.stage != Stage::Lost && (other.standing != Standing::Voter || !self.is_stranded(other))
+            };
+            let has_donor = self.members.values().any(|other| self.can_commit(other));
+            return self.can_seal_without(member) || (has_donor && !self.is_quorum(will_commit));
+        }
+        let can_commit = |other| other != member && self.members.get(&other).is_some_and(|p| self.can_commit(p));
+        // Before the first commit it may be alone in having the adopted log.
+        progress.differs
+            && progress.follows()
+            && self.committed() > 0
+            && self.can_seal_without(member)
+            && self.rules().all(|rule| rule.count(can_commit) >= rule.commit_quorum())
+    }
+
+    fn can_commit(&self, progress: &Progress) -> bool {
+        progress.votes() && !self.is_stranded(progress)
+    }
+
+    fn is_sealed_voter(&self, member: SiteId) -> bool {
+        self.members.get(&member).is_some_and(Progress::is_sealed_voter)
+    }
+
+    fn can_seal_without(&self, member: SiteId) -> bool {
+        self.rules()
+            .all(|rule| rule.count(|other| other != member && self.is_sealed_voter(other)) >= rule.seal_quorum())
     }
 
     /// The latest log of a quorum of sealed voters.
@@ -332,16 +413,28 @@ impl Driver {
         if sealed.clone().count() < self.rule.seal_quorum() {
             return None;
         }
+        // The history has to reach as far back as anybody's batches do.
+        let trimmed = sealed.clone().map(|(_, log)| log.trimmed).min()?;
         let (adopted_from, log) = sealed.max_by_key(|(_, log)| (log.position(), std::cmp::Reverse(log.trimmed)))?;
-        let history = log.history.continued(log.trimmed, log.last, self.epoch);
+        let history = log.history.continued(trimmed, log.last, self.epoch);
         Some(Log { history, adopted_from, opening: log.last + 1, last: log.last, committed: 0 })
+    }
+
+    /// The rules that commit. The next driver finds one of them stored.
+    fn rules(&self) -> impl Iterator<Item = &Rule> {
+        let joint = self.change.iter().filter(|change| change.joint_from.is_some());
+        joint.map(|change| &change.next).chain([&self.rule])
     }
 
     /// The greatest value that a quorum has reached, by each rule that commits.
     fn reached(&self, value: impl Fn(&Progress) -> Index) -> Index {
         let of = |member| self.members.get(&member).map_or(0, &value);
-        let joint = self.change.as_ref().filter(|change| change.joint_from.is_some());
-        joint.map_or(Index::MAX, |change| change.next.reached(of)).min(self.rule.reached(of))
+        self.rules().map(|rule| rule.reached(of)).min().unwrap_or(0)
+    }
+
+    /// Whether such members are enough for a commit.
+    fn is_quorum(&self, is_such: impl Fn(&Progress) -> bool) -> bool {
+        self.reached(|progress| Index::from(is_such(progress))) > 0
     }
 
     /// The last batch that no member is kept waiting for.
@@ -354,12 +447,6 @@ impl Driver {
         let applied =
             self.reached(|progress| if progress.standing == Standing::Voter { progress.checkpoint } else { 0 });
         needed.max(self.expired).min(applied).min(self.committed())
-    }
-}
-
-impl Progress {
-    fn rebuild(&mut self) {
-        *self = Progress { stage: Stage::Rebuilding, ..Progress::default() };
     }
 }
 

@@ -24,6 +24,11 @@
 //! 2. A member carries a request out atomically, and answers when that is durable. One that is given up is carried out before the next `Seal`, or never.
 //! 3. A member that loses its data loses all of it, and no earlier driver is at work when it is built anew: it has forgotten its promises.
 //! 4. An earlier driver stores no rule after a later one has read it.
+//!
+//! # What it does not give
+//!
+//! A voter that is built anew counts as one of the t that may be lost. Where the driver cannot commit without one that lacks trimmed batches, it builds that
+//! one although t others are out of reach: if the driver ends meanwhile, the next one waits for these.
 
 mod driver;
 mod history;

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 pub struct Rule {
     /// The members.
     pub members: BTreeSet<SiteId>,
-    /// t: how many of them may be lost without a committed batch being lost. Fewer than there are.
+    /// t: how many of them may be lost without a committed batch being lost. At least 1, and fewer than there are.
     pub failures: usize,
 }
 
@@ -28,6 +28,11 @@ impl Rule {
     /// How many members let a driver begin.
     pub fn seal_quorum(&self) -> usize {
         self.members.len() - self.failures
+    }
+
+    /// How many of the members are such.
+    pub(super) fn count(&self, is_such: impl Fn(SiteId) -> bool) -> usize {
+        self.members.iter().filter(|member| is_such(**member)).count()
     }
 
     /// The greatest index that a quorum of a commit has reached.
