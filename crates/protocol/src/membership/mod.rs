@@ -506,7 +506,7 @@ impl Membership {
             self.end(out);
         } else if left && !mine.left {
             self.me.claim.left = true;
-            out.push(Effect::Changed(Incarnation { node: self.me.node, run: run }, State::Left));
+            out.push(Effect::Changed(Incarnation { node: self.me.node, run }, State::Left));
             self.end(out);
         } else if refutation > mine.refutation || refutation == mine.refutation && seen != Seen::Alive {
             self.me.claim.refutation = refutation.saturating_add(u32::from(seen != Seen::Alive));
