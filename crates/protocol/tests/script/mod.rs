@@ -2,6 +2,7 @@
 
 mod commit;
 mod election;
+mod group;
 mod membership;
 mod recovery;
 mod snapshot;
@@ -27,6 +28,7 @@ pub(crate) fn subject(script: &str) -> Result<Box<dyn Subject>, String> {
     match script.split('_').next() {
         Some("commit") => Ok(Box::<commit::Subject>::default()),
         Some("election") => Ok(Box::<election::Subject>::default()),
+        Some("group") => Ok(Box::<group::Subject>::default()),
         Some("membership") => Ok(Box::<membership::Subject>::default()),
         Some("recovery") => Ok(Box::<recovery::Subject>::default()),
         Some("snapshot") => Ok(Box::<snapshot::Subject>::default()),

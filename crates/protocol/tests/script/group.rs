@@ -1,0 +1,157 @@
+//! Scripts about the [`Driver`] of a group's log.
+//!
+//! `begin 2 with 1,2,3 t 1`: the driver of epoch 2, with the stored rule; `for 1,2,4 t 1` may follow, the one that is wanted. `1,2 done`: members answer what
+//! they were asked last. `1 voter 1 1 2`: the answer to a seal, with the epoch of each batch; `1 voter 1 1 | 2` has trimmed the first two.
+//!
+//! Each member that has no request under way is given the next one at once.
+
+use super::parse;
+use atoll_model::SiteId;
+use atoll_protocol::Time;
+use atoll_protocol::group::{Answer, Driver, History, MemberLog, Request, Rule, Standing};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Default)]
+pub(super) struct Subject {
+    driver: Option<Driver>,
+    members: BTreeSet<SiteId>,
+    under_way: BTreeMap<SiteId, Request>,
+    /// What was true of the driver after the last line: only news is told.
+    facts: Vec<String>,
+}
+
+impl super::Subject for Subject {
+    fn input(&mut self, line: &str) -> Result<Vec<String>, String> {
+        let words: Vec<&str> = line.split(' ').collect();
+        let mut said = vec![];
+        if let ["begin", epoch, "with", members, "t", failures, wanted @ ..] = &words[..] {
+            let stored = rule(members, failures)?;
+            let wanted =
+                if let ["for", members, "t", failures] = wanted { rule(members, failures)? } else { stored.clone() };
+            let members = &stored.members | &wanted.members;
+            let driver = Some(Driver::new(parse(Some(epoch))?, stored, wanted));
+            *self = Subject { driver, members, ..Subject::default() };
+        } else {
+            said.extend(self.tell(&words)?);
+        }
+        let driver = self.driver.as_ref().ok_or("begin first")?;
+        let facts = facts(driver);
+        said.extend(facts.iter().filter(|fact| !self.facts.contains(fact)).cloned());
+        self.facts = facts;
+        let mut asked: Vec<(Request, Vec<SiteId>)> = vec![];
+        for member in &self.members {
+            let Some(request) = driver.next(*member).filter(|_| !self.under_way.contains_key(member)) else { continue };
+            self.under_way.insert(*member, request.clone());
+            match asked.iter_mut().find(|(same, _)| *same == request) {
+                Some((_, members)) => members.push(*member),
+                None => asked.push((request, vec![*member])),
+            }
+        }
+        said.extend(asked.iter().map(|(request, members)| format!("{}: {}", list(members), text(request))));
+        Ok(said)
+    }
+
+    fn wake_at(&self) -> Option<Time> {
+        None
+    }
+}
+
+impl Subject {
+    fn tell(&mut self, words: &[&str]) -> Result<Option<String>, String> {
+        let driver = self.driver.as_mut().ok_or("begin first")?;
+        match words {
+            ["propose"] => {
+                return Ok(Some(driver.propose().map_or("refused".into(), |index| format!("batch {index}"))));
+            }
+            ["source", index] => {
+                return Ok(Some(driver.source(parse(Some(index))?).map_or("none".into(), |member| list([&member]))));
+            }
+            ["expire", through] => driver.expire(parse(Some(through))?),
+            ["stored"] => driver.rule_stored(),
+            [members, news @ ..] => {
+                for member in sites(members)? {
+                    match news {
+                        ["applied", through] => driver.checkpointed(member, parse(Some(through))?),
+                        ["differs"] => driver.differs(member),
+                        ["unreachable"] => driver.answered(member, &Request::Seal, Answer::Failed),
+                        _ => {
+                            let request = self.under_way.remove(&member).ok_or("it was not asked")?;
+                            driver.answered(member, &request, answer(&request, news)?);
+                        }
+                    }
+                }
+            }
+            [] => return Err("no such input".into()),
+        }
+        Ok(None)
+    }
+}
+
+fn answer(request: &Request, words: &[&str]) -> Result<Answer, String> {
+    match (request, words) {
+        (_, ["failed"]) => Ok(Answer::Failed),
+        (_, ["fenced"]) => Ok(Answer::Fenced),
+        (Request::Seal, ["voter", batches @ ..]) => sealed(Standing::Voter, batches),
+        (Request::Seal, ["learner", batches @ ..]) => sealed(Standing::Learner, batches),
+        (Request::Seal, ["blank"]) => sealed(Standing::Blank, &[]),
+        (Request::Append { first, last }, ["has", index]) => match parse(Some(index))? {
+            index if (*first..=*last).contains(&index) => Ok(Answer::Appended(index)),
+            _ => Err(format!("it was asked to {}", text(request))),
+        },
+        (Request::Align { .. } | Request::Trim(_) | Request::Admit | Request::Rebuild(_), ["done"]) => Ok(Answer::Done),
+        _ => Err(format!("it was asked to {}", text(request))),
+    }
+}
+
+fn sealed(standing: Standing, batches: &[&str]) -> Result<Answer, String> {
+    let mut log = MemberLog { standing, history: History::default(), trimmed: 0, last: 0 };
+    for batch in batches {
+        if *batch == "|" {
+            log.trimmed = log.last;
+            continue;
+        }
+        let epoch = parse(Some(batch))?;
+        if log.position().epoch != epoch {
+            log.history = log.history.continued(0, log.last, epoch);
+        }
+        log.last += 1;
+    }
+    Ok(Answer::Sealed(log))
+}
+
+fn facts(driver: &Driver) -> Vec<String> {
+    let told = |rule: &Rule| format!("{} t {}", list(&rule.members), rule.failures);
+    let facts = [
+        driver.adopted_from().map(|member| format!("adopt the log of {}", member.0)),
+        (driver.committed() > 0).then(|| format!("committed {}", driver.committed())),
+        (driver.committed() > 0 && !driver.has_quorum()).then(|| "no quorum".into()),
+        driver.wants_batch().then(|| "both rules commit from the next batch on".into()),
+        driver.rule_to_store().map(|rule| format!("store {}", told(rule))),
+        driver.is_over().then(|| "over".into()),
+    ];
+    facts.into_iter().flatten().collect()
+}
+
+fn text(request: &Request) -> String {
+    match request {
+        Request::Seal => "seal".into(),
+        Request::Align { keep, .. } => format!("align, keep {keep}"),
+        Request::Append { first, last } if first == last => format!("append {first}"),
+        Request::Append { first, last } => format!("append {first} to {last}"),
+        Request::Trim(through) => format!("trim {through}"),
+        Request::Admit => "admit".into(),
+        Request::Rebuild(_) => "rebuild".into(),
+    }
+}
+
+fn rule(members: &str, failures: &str) -> Result<Rule, String> {
+    Ok(Rule { members: sites(members)?.into_iter().collect(), failures: parse(Some(failures))? })
+}
+
+fn sites(word: &str) -> Result<Vec<SiteId>, String> {
+    word.split(',').map(|number| parse(Some(number)).map(SiteId)).collect()
+}
+
+fn list<'a>(members: impl IntoIterator<Item = &'a SiteId>) -> String {
+    members.into_iter().map(|member| member.0.to_string()).collect::<Vec<_>>().join(",")
+}
