@@ -1,0 +1,137 @@
+//! What has to be true of a group at every step, and in the end.
+//!
+//! Invariant: the [`Record`] learns of logs from the members and from proposals, never from a driver's history.
+
+use super::member::{Member, Order};
+use super::{SITES, World, site};
+use atoll_protocol::group::{Answer, Epoch, Index, Progress, Request, Rule, Standing};
+use std::collections::BTreeMap;
+
+/// What has happened, as nobody in the world can know it.
+#[derive(Default)]
+pub(crate) struct Record {
+    /// The log of each driver that has adopted one, and how much of it the driver has called committed.
+    logs: BTreeMap<Epoch, (Vec<Epoch>, usize)>,
+    pub(crate) committed: Vec<Epoch>,
+    /// The latest epoch that each member has answered a seal of, since it last lost its data.
+    pub(crate) promises: [Epoch; SITES],
+}
+
+pub(crate) fn ensure(holds: bool, wrong: impl FnOnce() -> String) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(wrong()) }
+}
+
+impl Record {
+    pub(crate) fn adopted(&mut self, epoch: Epoch, log: Vec<Epoch>) -> Result<(), String> {
+        for (earlier, (theirs, committed)) in self.logs.range(..epoch) {
+            ensure(log.starts_with(&theirs[..*committed]), || lost(*earlier, epoch))?;
+        }
+        self.logs.insert(epoch, (log, 0));
+        Ok(())
+    }
+
+    pub(crate) fn proposed(&mut self, epoch: Epoch, index: Index) -> Result<(), String> {
+        let (log, _) = self.logs.get_mut(&epoch).ok_or("a proposal without a log")?;
+        log.push(epoch);
+        ensure(log.len() as Index == index, || format!("driver {epoch} proposes {index} as batch {}", log.len()))
+    }
+
+    pub(crate) fn committed(&mut self, epoch: Epoch, through: Index) -> Result<(), String> {
+        let through = through as usize;
+        let Some((_, committed)) = self.logs.get_mut(&epoch).filter(|(_, known)| *known < through) else {
+            return Ok(());
+        };
+        *committed = through;
+        let batches = self.logs[&epoch].0.get(..through).ok_or("more is committed than was proposed")?;
+        for (later, (theirs, _)) in self.logs.range(epoch + 1..) {
+            ensure(theirs.starts_with(batches), || lost(epoch, *later))?;
+        }
+        ensure(batches.iter().zip(&self.committed).all(|(a, b)| a == b), || "a committed batch has changed".into())?;
+        self.committed.extend(batches.iter().skip(self.committed.len()));
+        Ok(())
+    }
+
+    pub(crate) fn check(&self, id: usize, member: &Member) -> Result<(), String> {
+        let Member { log, history, trimmed, checkpoint, .. } = member;
+        let applied =
+            log.get(..*checkpoint as usize).ok_or_else(|| format!("member {id} drops what it has applied"))?;
+        ensure(self.committed.starts_with(applied), || format!("member {id} has applied what is not committed"))?;
+        ensure(trimmed <= checkpoint, || format!("member {id} trims what it has not applied"))?;
+        let Some(epoch) = log.last() else { return Ok(()) };
+        let matches = self.logs.get(epoch).is_some_and(|(theirs, _)| theirs.starts_with(log));
+        ensure(matches, || format!("logs do not match: member {id} has {log:?}"))?;
+        // That of a learner may begin after its donor's checkpoint.
+        let is_told = history.epoch_of(member.last()).map_or(member.standing != Standing::Voter, |told| told == *epoch);
+        ensure(is_told, || format!("logs do not match their history: member {id} has {log:?} and {history:?}"))
+    }
+}
+
+fn lost(committer: Epoch, adopter: Epoch) -> String {
+    format!("a committed batch is lost: driver {adopter} has adopted a log without one of driver {committer}")
+}
+
+impl World {
+    pub(super) fn carry_out(&mut self, member: usize, order: &Order) -> Result<Answer, String> {
+        let answer = self.members[member].carry_out(order, self.faults.broken);
+        let promise = &mut self.record.promises[member];
+        match answer {
+            Answer::Sealed(_) => *promise = order.epoch.max(*promise),
+            Answer::Failed | Answer::Fenced => return Ok(answer),
+            Answer::Appended(_) | Answer::Done => {}
+        }
+        ensure(*promise == order.epoch, || format!("member {member} breaks its promise of {promise}: {order:?}"))?;
+        self.record.check(member, &self.members[member])?;
+        Ok(answer)
+    }
+
+    /// Whether a member is a voter that nobody is about to build anew.
+    pub(super) fn stays_voter(&self, member: usize) -> bool {
+        let theirs = &self.members[member];
+        let mut heeded = self.runtimes.iter().filter(|runtime| runtime.driver.epoch() >= theirs.promised);
+        theirs.standing == Standing::Voter
+            && !theirs.late.iter().any(|order| matches!(order.request, Request::Rebuild(_)))
+            && !heeded.any(|runtime| runtime.is(member, Progress::is_rebuilding))
+    }
+
+    /// Whether those members are a quorum of a seal.
+    pub(super) fn can_seal(rule: &Rule, counts: impl Fn(usize) -> bool) -> bool {
+        rule.members.iter().filter(|member| counts(member.0 as usize)).count() >= rule.seal_quorum()
+    }
+
+    /// A driver has decided to build a voter anew: another driver can begin meanwhile, unless this one could not help it or could not know.
+    pub(super) fn check_given_up(&mut self, at: usize, is_unaware: bool) -> Result<(), String> {
+        self.counts.given_up += 1;
+        let runtime = &self.runtimes[at];
+        let can_seal = |rule| World::can_seal(rule, |member| self.stays_voter(member));
+        if can_seal(&self.stored) && can_seal(&runtime.wanted) {
+            return Ok(());
+        }
+        let is_mistaken = |member| runtime.is(member, |p| p.standing == Standing::Voter) && !self.stays_voter(member);
+        let is_excused = is_unaware
+            || !runtime.driver.has_quorum()
+            || runtime.driver.epoch() < self.epoch
+            || (0..SITES).any(is_mistaken);
+        ensure(is_excused || can_seal(&self.stored), || "a voter is given up that the next driver needs".into())?;
+        self.was_exposed |= is_excused;
+        Ok(())
+    }
+
+    /// What is not yet as it has to be when nothing has gone wrong for a while.
+    pub(super) fn unsettled(&self, committed_before: usize) -> Option<String> {
+        let driver = &self.runtimes.last()?.driver;
+        let committed = &self.record.committed;
+        if committed.len() <= committed_before || driver.committed() < driver.last() {
+            return Some("the group does not commit".into());
+        }
+        if self.stored != self.wanted || *driver.rule() != self.wanted {
+            return Some("the rule is not changed".into());
+        }
+        (0..SITES).filter(|id| self.stored.members.contains(&site(*id))).find_map(|id| {
+            let member = &self.members[id];
+            if member.standing != Standing::Voter || member.differs || member.log != *committed {
+                return Some(format!("member {id} is no sound voter with the whole log"));
+            }
+            (member.trimmed < member.last()).then(|| format!("member {id} does not trim"))
+        })
+    }
+}

@@ -1,0 +1,306 @@
+//! A replica group: members, the drivers of several epochs, and the place where the rule is stored.
+//!
+//! There is no time: at each step one thing happens, so anything may be late by any number of steps. All choices come from one generator, so a seed is a run.
+//!
+//! Invariant: what [`atoll_protocol::group`] relies on holds unless it is [`Broken`], and no more members lose their data than a rule allows.
+
+mod checks;
+mod member;
+mod runtime;
+
+use atoll_model::SiteId;
+use atoll_protocol::group::{Answer, Epoch, Request, Rule, Standing};
+use atoll_sim::Rng;
+use checks::Record;
+use member::Member;
+use runtime::{Hop, Runtime};
+
+/// One more than the greatest group has, so that any can change its members.
+const SITES: usize = 8;
+
+fn site(member: usize) -> SiteId {
+    SiteId(member as u32)
+}
+
+/// What may go wrong in a run. Chances are in a thousand: hops, or steps.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Faults {
+    pub(crate) loss: usize,
+    pub(crate) cuts: usize,
+    pub(crate) crashes: usize,
+    pub(crate) wipes: usize,
+    pub(crate) damages: usize,
+    pub(crate) expiries: usize,
+    /// New drivers.
+    pub(crate) epochs: usize,
+    /// Of a thousand new drivers, so many want another rule.
+    pub(crate) changes: usize,
+    pub(crate) broken: Broken,
+}
+
+/// What does not keep to the protocol, to see that it is found out.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum Broken {
+    #[default]
+    Nothing,
+    /// What t + 1 voters have is committed, without a batch of the driver's epoch.
+    OlderEpochsCounted,
+    /// n − t − 1 members let a driver begin.
+    SealTooSmall,
+    /// A member flushes batches with the next request.
+    AcknowledgedEarly,
+    /// A member keeps all that is not beyond the driver's last batch.
+    AlignedByIndex,
+    LearnerCounted,
+    BlankCounted,
+    /// The new rule is stored as soon as the old one has committed something.
+    NoJointPhase,
+    OlderEpochAccepted,
+}
+
+/// What happened.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Counts {
+    pub(crate) runs: u64,
+    pub(crate) committed: u64,
+    pub(crate) fenced: u64,
+    pub(crate) trimmed: u64,
+    pub(crate) wiped: u64,
+    pub(crate) differed: u64,
+    /// Voters that were to be built anew.
+    pub(crate) given_up: u64,
+    pub(crate) admitted: u64,
+    pub(crate) rules: u64,
+    /// Runs in which a driver ended while it could not but have too few voters for the next.
+    pub(crate) closed: u64,
+}
+
+impl Counts {
+    fn note(&mut self, request: &Request, answer: &Answer) {
+        match (request, answer) {
+            (_, Answer::Fenced) => self.fenced += 1,
+            (Request::Trim(_), Answer::Done) => self.trimmed += 1,
+            (Request::Admit, Answer::Done) => self.admitted += 1,
+            _ => {}
+        }
+    }
+}
+
+impl std::ops::AddAssign for Counts {
+    fn add_assign(&mut self, other: Counts) {
+        self.runs += other.runs;
+        self.committed += other.committed;
+        self.fenced += other.fenced;
+        self.trimmed += other.trimmed;
+        self.wiped += other.wiped;
+        self.differed += other.differed;
+        self.given_up += other.given_up;
+        self.admitted += other.admitted;
+        self.rules += other.rules;
+        self.closed += other.closed;
+    }
+}
+
+pub(crate) struct World {
+    rng: Rng,
+    faults: Faults,
+    is_traced: bool,
+    members: [Member; SITES],
+    /// By epoch.
+    runtimes: Vec<Runtime>,
+    /// The latest.
+    epoch: Epoch,
+    stored: Rule,
+    wanted: Rule,
+    record: Record,
+    /// A driver has had to leave fewer voters than a seal needs.
+    was_exposed: bool,
+    counts: Counts,
+}
+
+impl World {
+    pub(crate) fn new(seed: u64, faults: Faults, is_traced: bool) -> World {
+        let mut rng = Rng::new(seed);
+        let size = 3 + rng.below(5);
+        let rule = Rule { members: (0..size).map(site).collect(), failures: 1 + rng.below(size / 2) };
+        let mut world = World {
+            rng,
+            faults,
+            is_traced,
+            members: std::array::from_fn(|member| if member < size { Member::voter() } else { Member::default() }),
+            runtimes: vec![],
+            epoch: 0,
+            stored: rule.clone(),
+            wanted: rule,
+            record: Record::default(),
+            was_exposed: false,
+            counts: Counts { runs: 1, ..Counts::default() },
+        };
+        world.begin();
+        world
+    }
+
+    /// Lets things go wrong.
+    pub(crate) fn suffer(&mut self) -> Result<(), String> {
+        for _ in 0..self.rng.between(500, 3000) {
+            self.disturb()?;
+            self.work(true)?;
+        }
+        Ok(())
+    }
+
+    /// Lets nothing go wrong any more, until all is well.
+    pub(crate) fn settle(mut self) -> Result<Counts, String> {
+        self.say(|| "nothing goes wrong any more".into());
+        self.faults = Faults::default();
+        for member in &mut self.members {
+            member.is_down = false;
+        }
+        for runtime in &mut self.runtimes {
+            runtime.is_asleep = false;
+            runtime.links.iter_mut().for_each(|link| link.is_cut = false);
+        }
+        let before = self.record.committed.len();
+        let mut wrong = String::new();
+        for _ in 0..300 {
+            // A group without clients has to settle as well.
+            let latest = self.runtimes.len() - 1;
+            let driver = &self.runtimes[latest].driver;
+            if driver.committed() == 0 || driver.last() <= before as u64 {
+                self.propose(latest)?;
+            }
+            (0..100).try_for_each(|_| self.work(false))?;
+            match self.unsettled(before) {
+                Some(what) => wrong = what,
+                None => return Ok(Counts { committed: self.record.committed.len() as u64, ..self.counts }),
+            }
+        }
+        let has_voters = World::can_seal(&self.stored, |member| self.members[member].standing == Standing::Voter);
+        if self.was_exposed && !has_voters {
+            return Ok(Counts { closed: 1, ..self.counts });
+        }
+        self.say(|| format!("{:#?}\n{:?}", self.runtimes.last().map(|runtime| &runtime.driver), self.members));
+        Err(wrong)
+    }
+
+    fn say(&self, text: impl FnOnce() -> String) {
+        if self.is_traced {
+            println!("{}", text());
+        }
+    }
+
+    /// One step of one driver.
+    fn work(&mut self, has_clients: bool) -> Result<(), String> {
+        if self.runtimes.last().is_some_and(|runtime| runtime.driver.is_over()) {
+            self.begin();
+        }
+        let latest = self.runtimes.len() - 1;
+        let at = if self.rng.chance(600) { latest } else { self.rng.below(latest + 1) };
+        let at = if self.runtimes[at].is_asleep || self.runtimes[at].driver.is_over() { latest } else { at };
+        let member = loop {
+            let member = self.rng.below(SITES);
+            if self.runtimes[at].is(member, |_| true) {
+                break member;
+            }
+        };
+        match self.rng.below(100) {
+            0..4 if has_clients => self.propose(at),
+            4..8 => self.change_rule(at),
+            8..25 => self.apply(at, member),
+            _ => self.converse(at, member),
+        }
+    }
+
+    /// A new driver begins. An earlier one may not know of it.
+    fn begin(&mut self) {
+        if self.rng.chance(self.faults.changes) {
+            self.wanted = self.another_rule();
+        }
+        self.epoch += 1;
+        self.say(|| format!("driver {} begins with {:?}, and wants {:?}", self.epoch, self.stored, self.wanted));
+        let more = usize::from(self.faults.broken == Broken::SealTooSmall);
+        let given = |rule: &Rule| Rule { failures: rule.failures + more, ..rule.clone() };
+        let mut runtime = Runtime::new(self.epoch, given(&self.stored), given(&self.wanted));
+        runtime.links.iter_mut().for_each(|link| link.is_cut = self.rng.chance(20 * self.faults.cuts));
+        if let Some(earlier) = self.runtimes.last_mut() {
+            earlier.is_asleep = self.faults.epochs > 0 && self.rng.chance(500);
+        }
+        self.runtimes.push(runtime);
+        if self.runtimes.len() > 3 {
+            let at = self.rng.below(3);
+            self.end(at);
+        }
+    }
+
+    /// A driver crashes. What it has sent may still arrive.
+    fn end(&mut self, at: usize) {
+        for (link, member) in self.runtimes.remove(at).links.into_iter().zip(&mut self.members) {
+            if let Hop::Out(order) = link.hop {
+                member.late.push(order);
+            }
+        }
+    }
+
+    fn another_rule(&mut self) -> Rule {
+        let mut members = self.stored.members.clone();
+        for _ in 0..self.rng.below(5) {
+            let member = site(self.rng.below(SITES));
+            if members.contains(&member) && members.len() > 3 {
+                members.remove(&member);
+            } else if members.len() < SITES - 1 {
+                members.insert(member);
+            }
+        }
+        Rule { failures: 1 + self.rng.below(members.len() / 2), members }
+    }
+
+    fn disturb(&mut self) -> Result<(), String> {
+        let (at, member) = (self.rng.below(self.runtimes.len()), self.rng.below(SITES));
+        let Faults { cuts, crashes, wipes, damages, expiries, epochs, .. } = self.faults;
+        let runtime = &mut self.runtimes[at];
+        runtime.is_asleep &= !self.rng.chance(10);
+        let link = &mut runtime.links[member];
+        link.is_cut ^= self.rng.chance(if link.is_cut { 40 } else { cuts });
+        if self.rng.chance(expiries) {
+            runtime.driver.expire(self.rng.between(0, runtime.driver.last()));
+        }
+        self.members[member].is_down &= !self.rng.chance(30);
+        if self.rng.chance(crashes) {
+            self.say(|| format!("member {member} crashes"));
+            self.members[member].crash();
+        }
+        if self.rng.chance(wipes) && self.can_lose(member) {
+            self.wipe(member);
+        }
+        if self.rng.chance(damages) && self.can_lose(member) && !self.members.iter().any(|member| member.differs) {
+            self.say(|| format!("member {member} differs"));
+            self.members[member].differs = true;
+        }
+        if self.rng.chance(epochs) {
+            self.begin();
+        }
+        let theirs = &mut self.members[member];
+        if !theirs.late.is_empty() && !theirs.is_down && self.rng.chance(300) {
+            let order = theirs.late.swap_remove(self.rng.below(theirs.late.len()));
+            self.say(|| format!("member {member} is late with {order:?}"));
+            self.carry_out(member, &order)?;
+        }
+        Ok(())
+    }
+
+    /// Whether the rules allow for one more loss.
+    fn can_lose(&self, member: usize) -> bool {
+        let is_left = |other: usize| other != member && self.stays_voter(other) && !self.members[other].differs;
+        World::can_seal(&self.stored, is_left) && World::can_seal(&self.wanted, is_left)
+    }
+
+    fn wipe(&mut self, member: usize) {
+        self.say(|| format!("member {member} loses its data"));
+        self.counts.wiped += 1;
+        let promised = std::mem::take(&mut self.record.promises[member]);
+        while self.runtimes[0].driver.epoch() < promised {
+            self.end(0);
+        }
+        self.members[member] = Member::default();
+    }
+}

@@ -1,0 +1,271 @@
+//! What runs a [`Driver`]: it sends what that asks for, and brings the answers, one hop at a step.
+//!
+//! Invariant: it does what the documentation of [`Driver`] asks for and no more, unless it is [`Broken`]. So it has no batch in memory but its own that are not
+//! committed.
+
+use super::member::Order;
+use super::{Broken, SITES, World, site};
+use atoll_protocol::group::{Answer, Driver, Epoch, Index, Progress, Request, Rule, Standing};
+
+pub(crate) struct Runtime {
+    pub(crate) driver: Driver,
+    pub(crate) wanted: Rule,
+    pub(crate) links: [Link; SITES],
+    pub(crate) is_asleep: bool,
+    /// Its first batch, once it has read the adopted log and proposed that.
+    opening: Option<Index>,
+    /// The rule is stored, and the driver is yet to hear of it.
+    has_stored: bool,
+}
+
+/// Between a driver and a member.
+#[derive(Default)]
+pub(crate) struct Link {
+    pub(crate) is_cut: bool,
+    pub(crate) hop: Hop,
+    /// The member's log as the last seal found it.
+    sealed: Vec<Epoch>,
+    /// A checkpoint that the driver is yet to hear of.
+    checkpoint: Option<Index>,
+    /// The driver was told that the member differs.
+    has_told: bool,
+}
+
+#[derive(Default)]
+pub(crate) enum Hop {
+    #[default]
+    Idle,
+    Out(Order),
+    Back(Request, Answer),
+}
+
+impl Runtime {
+    pub(crate) fn new(epoch: Epoch, stored: Rule, wanted: Rule) -> Runtime {
+        let driver = Driver::new(epoch, stored, wanted.clone());
+        Runtime { driver, wanted, links: Default::default(), is_asleep: false, opening: None, has_stored: false }
+    }
+
+    pub(crate) fn is(&self, member: usize, what: impl Fn(&Progress) -> bool) -> bool {
+        self.driver.progress(site(member)).is_some_and(what)
+    }
+
+    /// Up to where it tells clients that the log is committed.
+    pub(crate) fn committed(&self, broken: Broken) -> Index {
+        let rule = self.driver.rule();
+        let matched = |member| self.driver.progress(member).filter(|p| p.votes()).map_or(0, |p| p.matched);
+        match broken {
+            Broken::OlderEpochsCounted => rule.reached(matched),
+            // The driver was given t + 1.
+            Broken::SealTooSmall => {
+                let reached = Rule { failures: rule.failures - 1, ..rule.clone() }.reached(matched);
+                self.opening.filter(|opening| reached >= *opening).map_or(0, |_| reached)
+            }
+            _ => self.driver.committed(),
+        }
+    }
+}
+
+impl World {
+    /// Takes the conversation of a driver with a member one hop further.
+    pub(super) fn converse(&mut self, at: usize, member: usize) -> Result<(), String> {
+        let hop = match std::mem::take(&mut self.runtimes[at].links[member].hop) {
+            Hop::Idle => self.send(at, member),
+            Hop::Out(order) => self.deliver(at, member, order)?,
+            Hop::Back(request, answer) => {
+                self.answer(at, member, &request, answer)?;
+                Hop::Idle
+            }
+        };
+        self.runtimes[at].links[member].hop = hop;
+        Ok(())
+    }
+
+    fn send(&mut self, at: usize, member: usize) -> Hop {
+        let driver = &self.runtimes[at].driver;
+        let Some(mut request) = driver.next(site(member)) else { return Hop::Idle };
+        let epoch = driver.epoch();
+        let batches = match &mut request {
+            Request::Append { first, last } => {
+                let last = self.rng.between(*first, *last);
+                let batches: Vec<Epoch> = (*first..=last).map_while(|index| self.batch(at, index)).collect();
+                Some(batches).filter(|batches| !batches.is_empty())
+            }
+            Request::Rebuild(_) => self.rows(at),
+            Request::Align { keep, .. } if self.faults.broken == Broken::AlignedByIndex => {
+                *keep = self.members[member].last().min(driver.last());
+                Some(vec![])
+            }
+            _ => Some(vec![]),
+        };
+        match batches {
+            Some(batches) => Hop::Out(Order { epoch, request, batches }),
+            None => Hop::Back(request, Answer::Failed),
+        }
+    }
+
+    /// Whether a driver can read at a member.
+    fn can_read(&self, at: usize, member: usize) -> bool {
+        let (runtime, theirs) = (&self.runtimes[at], &self.members[member]);
+        !runtime.links[member].is_cut && !theirs.is_down && theirs.promised == runtime.driver.epoch()
+    }
+
+    fn batch(&self, at: usize, index: Index) -> Option<Epoch> {
+        let Runtime { driver, opening, .. } = &self.runtimes[at];
+        if opening.is_some_and(|opening| index >= opening) && index > driver.committed() {
+            return Some(driver.epoch());
+        }
+        let source = (0..SITES).find(|member| Some(site(*member)) == driver.source(index))?;
+        let theirs =
+            Some(&self.members[source]).filter(|theirs| theirs.trimmed < index && self.can_read(at, source))?;
+        let epoch = *theirs.log.get(index as usize - 1)?;
+        driver.history()?.epoch_of(index).filter(|expected| *expected == epoch)
+    }
+
+    /// The rows of a donor.
+    fn rows(&self, at: usize) -> Option<Vec<Epoch>> {
+        let follows = |member: &usize| self.runtimes[at].is(*member, Progress::follows) && self.can_read(at, *member);
+        let donors = (0..SITES).filter(follows).map(|member| &self.members[member]);
+        let donor = donors.filter(|d| !d.differs && d.standing != Standing::Blank).max_by_key(|d| d.checkpoint)?;
+        Some(donor.log[..donor.checkpoint as usize].to_vec())
+    }
+
+    fn deliver(&mut self, at: usize, member: usize, order: Order) -> Result<Hop, String> {
+        let request = order.request.clone();
+        if self.members[member].is_down || self.runtimes[at].links[member].is_cut {
+            return Ok(Hop::Back(request, Answer::Failed));
+        }
+        if self.rng.chance(self.faults.loss) {
+            self.members[member].late.push(order);
+            return Ok(Hop::Back(request, Answer::Failed));
+        }
+        let is_rebuild = matches!(request, Request::Rebuild(_)) && self.members[member].promised == order.epoch;
+        if is_rebuild && self.rng.chance(3 * self.faults.loss) {
+            self.members[member].clear();
+            return Ok(Hop::Back(request, Answer::Failed));
+        }
+        let answer = self.carry_out(member, &order)?;
+        if matches!(answer, Answer::Sealed(_)) {
+            self.runtimes[at].links[member].sealed.clone_from(&self.members[member].log);
+        }
+        Ok(Hop::Back(request, if self.rng.chance(self.faults.loss) { Answer::Failed } else { answer }))
+    }
+
+    fn answer(&mut self, at: usize, member: usize, request: &Request, answer: Answer) -> Result<(), String> {
+        let epoch = self.runtimes[at].driver.epoch();
+        self.say(|| format!("driver {epoch}, member {member}: {request:?}: {answer:?}"));
+        self.counts.note(request, &answer);
+        if *request == Request::Seal {
+            self.report(at, member);
+        }
+        if matches!((request, &answer), (Request::Rebuild(_), Answer::Done)) {
+            self.runtimes[at].links[member].has_told = false;
+        }
+        self.tell(at, |driver| driver.answered(site(member), request, answer))
+    }
+
+    /// Tells a driver something, and looks at what it makes of it.
+    fn tell(&mut self, at: usize, input: impl FnOnce(&mut Driver)) -> Result<(), String> {
+        let runtime = &mut self.runtimes[at];
+        let had_adopted = runtime.driver.adopted_from().is_some();
+        let was_rebuilding: [bool; SITES] = std::array::from_fn(|member| runtime.is(member, Progress::is_rebuilding));
+        let was_voter: [bool; SITES] =
+            std::array::from_fn(|member| runtime.is(member, |p| p.standing == Standing::Voter));
+        input(&mut runtime.driver);
+        let epoch = runtime.driver.epoch();
+        if !had_adopted && let Some(from) = runtime.driver.adopted_from() {
+            self.record.adopted(epoch, runtime.links[from.0 as usize].sealed.clone())?;
+        }
+        self.record.committed(epoch, runtime.committed(self.faults.broken))?;
+        let is_given_up = |member: usize| !was_rebuilding[member] && runtime.is(member, Progress::is_rebuilding);
+        let voter = (0..SITES).find(|member| self.members[*member].standing == Standing::Voter && is_given_up(*member));
+        // The answer to an `Admit` may still be on its way.
+        let is_admitting = |member: usize| !was_voter[member] && !matches!(runtime.links[member].hop, Hop::Idle);
+        voter.map(is_admitting).map_or(Ok(()), |is_unaware| self.check_given_up(at, is_unaware))
+    }
+
+    pub(super) fn propose(&mut self, at: usize) -> Result<(), String> {
+        let runtime = &self.runtimes[at];
+        let Some(from) = runtime.driver.adopted_from().map(|from| from.0 as usize) else { return Ok(()) };
+        if runtime.opening.is_none() && !(self.can_read(at, from) && self.members[from].last() >= runtime.driver.last())
+        {
+            return self.probe(at, from);
+        }
+        let runtime = &mut self.runtimes[at];
+        if let Some(index) = runtime.driver.propose() {
+            runtime.opening.get_or_insert(index);
+            self.record.proposed(runtime.driver.epoch(), index)?;
+        }
+        Ok(())
+    }
+
+    /// Tells of a member that has nothing to do and is out of reach.
+    fn probe(&mut self, at: usize, member: usize) -> Result<(), String> {
+        let runtime = &self.runtimes[at];
+        let is_idle = matches!(runtime.links[member].hop, Hop::Idle) && runtime.driver.next(site(member)).is_none();
+        if is_idle && !self.can_read(at, member) {
+            self.answer(at, member, &Request::Seal, Answer::Failed)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Has a member apply some of what is committed.
+    pub(super) fn apply(&mut self, at: usize, member: usize) -> Result<(), String> {
+        self.report(at, member);
+        let runtime = &self.runtimes[at];
+        let Some(progress) = runtime.driver.progress(site(member)).filter(|p| p.follows()) else { return Ok(()) };
+        let through = runtime.committed(self.faults.broken).min(progress.matched);
+        if !self.can_read(at, member) {
+            return self.probe(at, member);
+        }
+        let theirs = &mut self.members[member];
+        if theirs.differs {
+            return self.tell_differs(at, member);
+        }
+        if theirs.checkpoint < through.min(theirs.last()) {
+            theirs.checkpoint = self.rng.between(theirs.checkpoint + 1, through.min(theirs.last()));
+            self.runtimes[at].links[member].checkpoint = Some(theirs.checkpoint);
+        }
+        self.record.check(member, &self.members[member])
+    }
+
+    fn report(&mut self, at: usize, member: usize) {
+        let runtime = &mut self.runtimes[at];
+        if let Some(checkpoint) = runtime.links[member].checkpoint.take() {
+            runtime.driver.checkpointed(site(member), checkpoint);
+        }
+    }
+
+    fn tell_differs(&mut self, at: usize, member: usize) -> Result<(), String> {
+        let runtime = &mut self.runtimes[at];
+        let is_calm = (0..SITES).all(|other| !runtime.is(other, Progress::is_rebuilding))
+            && (0..SITES).any(|other| other != member && runtime.is(other, Progress::votes));
+        if !is_calm || std::mem::replace(&mut runtime.links[member].has_told, true) {
+            return Ok(());
+        }
+        self.counts.differed += 1;
+        self.tell(at, |driver| driver.differs(site(member)))
+    }
+
+    /// Takes a change of the rule one step further.
+    pub(super) fn change_rule(&mut self, at: usize) -> Result<(), String> {
+        let runtime = &mut self.runtimes[at];
+        if std::mem::take(&mut runtime.has_stored) {
+            return self.tell(at, Driver::rule_stored);
+        }
+        if runtime.driver.wants_batch() {
+            return self.propose(at);
+        }
+        let rule = match self.faults.broken {
+            Broken::NoJointPhase => Some(&runtime.wanted).filter(|_| runtime.driver.committed() > 0),
+            _ => runtime.driver.rule_to_store(),
+        };
+        if let Some(rule) = rule.filter(|_| runtime.driver.epoch() == self.epoch) {
+            self.stored = rule.clone();
+            runtime.has_stored = true;
+            self.counts.rules += 1;
+            self.say(|| "the rule is stored".into());
+        }
+        Ok(())
+    }
+}
