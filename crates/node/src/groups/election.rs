@@ -127,7 +127,7 @@ fn nominee(driver: &Driver, state: &State, favourite: Option<SiteId>, passed: &B
     let patience = driver.setup.options.patience;
     let is_fit =
         |member: &SiteId| state.those(Progress::votes).any(|k| k.member.id() == *member && k.is_well(patience));
-    let by_policy = |passed| nominate(driver, state, driver.setup.policy, None, passed).0;
+    let by_policy = |passed: &BTreeSet<SiteId>| nominate(driver, state, driver.setup.policy, None, passed).0;
     let favourite =
         favourite.filter(|member| is_fit(member) && !passed.contains(member) && driver.setup.members.contains(member));
     favourite.or_else(|| by_policy(passed)).or_else(|| by_policy(&BTreeSet::new()))

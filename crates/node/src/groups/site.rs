@@ -94,7 +94,7 @@ impl GroupSite {
     pub(super) fn info(&self) -> Option<GroupInfo> {
         let setup = self.supervised.setup.borrow().clone().filter(|_| !self.is_dropped.load(Ordering::Relaxed))?;
         let driver = self.supervised.driver.lock().clone();
-        Some(status::of(&setup, driver.as_deref(), &self.seat.now()))
+        status::of(&setup, driver.as_deref(), &self.seat.now())
     }
 
     /// As [`atoll_ports::cluster::Cluster::elect`].
