@@ -5,10 +5,11 @@
 
 use super::options::{self, TableOptions};
 use super::{Binder, Bound, Step, expression, undefined_table};
+use crate::pg::functions::definitions::replication;
 use crate::pg::parse::{self, CreateFragment, PartitionKind};
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, FragmentBounds, Fragmentation, NewFragment, NewFragmentation, NewTable,
-    RangeBound, Result, SYSTEM_SCHEMA, SqlType, Value,
+    Allocation, Catalog, CatalogCommand, Error, ErrorKind, FragmentBounds, Fragmentation, GroupOptions, NewFragment,
+    NewFragmentation, NewTable, RangeBound, Replication, Result, SYSTEM_SCHEMA, SqlType, Table, Value,
 };
 
 /// Puts PARTITION BY and the options into the table.
@@ -33,6 +34,12 @@ pub(super) fn allocate(
                 return Err(invalid(
                     "a co-located table lives where its parent does: sites, fragments and replicas are the parent's",
                 ));
+            }
+            let parents = catalog.table(parent).map(|parent| replication(catalog, parent));
+            if options.replication.zip(parents).is_some_and(|(own, parents)| own != parents) {
+                return Err(
+                    invalid("a co-located table is replicated as its parent is").hint("Leave out \"replication\".")
+                );
             }
             let column = options.colocate_on.clone().unwrap_or_default();
             column_exists(table, &column)?;
@@ -71,6 +78,7 @@ pub(super) fn allocate(
     {
         return Err(invalid("there is no site"));
     }
+    check_members(&options, catalog)?;
     let sites = if options.sites.is_empty() { catalog.sites.len() } else { options.sites.len() };
     if let Some(replicas) = options.replicas
         && replicas as usize > sites
@@ -84,6 +92,7 @@ pub(super) fn allocate(
     if let Some(replication) = options.replication {
         table.replication = replication;
     }
+    table.group = options.group;
     if let Some(balance) = options.read_balance {
         table.read_balance = balance;
     }
@@ -92,6 +101,47 @@ pub(super) fn allocate(
     }
     table.cache_ttl = options.cache_ttl.flatten();
     Ok(())
+}
+
+/// Of a quorum table, `replicas` are the members of each group that is made for it.
+fn check_members(options: &TableOptions, catalog: &Catalog) -> Result<()> {
+    let (Some(Replication::Quorum), Some(replicas)) = (options.replication, options.replicas) else { return Ok(()) };
+    let invalid = |message: String| Error::new(ErrorKind::InvalidParameterValue, message);
+    if are_groups(&options.sites, catalog) {
+        return Err(invalid("a replica group that is there has its members".into()).hint("Leave out \"replicas\"."));
+    }
+    if !GroupOptions::SIZES.contains(&(replicas as usize)) {
+        let (least, most) = GroupOptions::SIZES.into_inner();
+        return Err(invalid(format!("replication = 'quorum' needs {least} to {most} replicas, not {replicas}")).hint(
+            "It takes three for a quorum to be left when one fails. For fewer copies there is replication = 'all'.",
+        ));
+    }
+    Ok(())
+}
+
+/// Refuses the `replication` of a fragment, unless that is how it is going to be replicated.
+fn check_replication(table: &Table, options: &TableOptions, catalog: &Catalog) -> Result<()> {
+    let lies_at_groups = match (&options.sites[..], catalog.allocations.get(&table.id)) {
+        ([], Some(Allocation { sites, .. })) => !sites.is_empty() && sites.iter().all(|site| catalog.is_group(*site)),
+        (named, _) => are_groups(named, catalog),
+    };
+    let invalid = |message: String| Error::new(ErrorKind::InvalidParameterValue, message);
+    match (options.replication, lies_at_groups || table.replication == Replication::Quorum) {
+        (Some(Replication::All), true) => {
+            Err(invalid("a fragment at a replica group is replicated by quorum".into())
+                .hint("Leave out \"replication\"."))
+        }
+        (Some(Replication::Quorum), false) => {
+            Err(invalid(format!("table \"{}\" has replication = 'all', and makes no replica groups", table.name))
+                .hint("Make one with CREATE SITE … ENGINE quorum, and name it as the fragment's TABLESPACE."))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether sites are named, and replica groups alone.
+fn are_groups(sites: &[String], catalog: &Catalog) -> bool {
+    !sites.is_empty() && sites.iter().all(|name| catalog.site(name).is_some_and(|site| catalog.is_group(site.id)))
 }
 
 /// How many fragments a table of a cluster gets that says nothing of them: enough for nodes that join later to get their part.
@@ -133,6 +183,7 @@ impl Binder<'_> {
             || options.on_replica_down.is_some()
             || options.cache_ttl.is_some()
             || options.replicas.is_some()
+            || !options.group.is_empty()
         {
             return Err(Error::new(
                 ErrorKind::InvalidParameterValue,
@@ -140,6 +191,7 @@ impl Binder<'_> {
             ));
         }
         known_sites(&options.sites, self.catalog)?;
+        check_replication(table, &options, self.catalog)?;
         let keys: Vec<(String, SqlType)> = table
             .fragmentation_positions()
             .into_iter()

@@ -149,6 +149,7 @@ pub fn bind(statement: &Statement, catalog: &Catalog, state: &SessionState) -> R
                 "embedded" => SiteEngine::Embedded,
                 "postgres" | "postgresql" => SiteEngine::Postgres,
                 "mysql" | "mariadb" => SiteEngine::Mysql,
+                "quorum" => SiteEngine::Quorum,
                 "s3" => SiteEngine::S3,
                 "kafka" => SiteEngine::Kafka,
                 "redis" | "valkey" => SiteEngine::Redis,
@@ -157,7 +158,7 @@ pub fn bind(statement: &Statement, catalog: &Catalog, state: &SessionState) -> R
                         ErrorKind::InvalidParameterValue,
                         format!("unrecognized site engine \"{engine}\""),
                     )
-                    .hint("Valid engines: embedded, postgres, mysql, kafka, redis, s3."));
+                    .hint("Valid engines: embedded, postgres, mysql, quorum, kafka, redis, s3."));
                 }
             };
             let mut options = options.clone();

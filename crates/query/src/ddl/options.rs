@@ -4,7 +4,8 @@
 //! parameters, which cannot change an answer, are taken and have no effect.
 
 use atoll_model::text::{Interval, parse_interval};
-use atoll_model::{Error, ErrorKind, OnReplicaDown, ReadBalance, Replication, Result};
+use atoll_model::{Error, ErrorKind, OnReplicaDown, ReadBalance, Replication, Result, name_in_option};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What a table's options say.
 #[derive(Clone, Debug, Default)]
@@ -17,6 +18,8 @@ pub struct TableOptions {
     pub sites: Vec<String>,
     /// `replication`
     pub replication: Option<Replication>,
+    /// `quorum`, `failures` and `election`: for the replica groups that are made.
+    pub group: BTreeMap<String, String>,
     /// `read_balance`
     pub read_balance: Option<ReadBalance>,
     /// `on_replica_down`
@@ -40,13 +43,15 @@ pub struct TableOptions {
 /// Most fragments of a table.
 pub(super) const MAX_FRAGMENTS: u32 = 1024;
 
+const IMPLEMENTED: &str = "replication = 'all' (read one copy, write all) and replication = 'quorum' are.";
+
 /// Reads the options.
 ///
 /// # Errors
 /// `InvalidParameterValue`, `NotSupported`.
 pub fn read(options: &[(String, String)], tablespace: Option<&String>) -> Result<TableOptions> {
     let mut made = TableOptions::default();
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = BTreeSet::new();
     for (name, value) in options {
         if !seen.insert(name) {
             return Err(invalid(format!("option \"{name}\" is given more than once")));
@@ -58,13 +63,14 @@ pub fn read(options: &[(String, String)], tablespace: Option<&String>) -> Result
             "replication" => {
                 made.replication = Some(match value.to_lowercase().as_str() {
                     "all" => Replication::All,
-                    "quorum" | "leaderless" => {
+                    "quorum" => Replication::Quorum,
+                    "leaderless" => {
                         return Err(Error::unsupported(format!("replication = '{value}' is not implemented yet"))
-                            .hint("replication = 'all' (read one copy, write all) is."));
+                            .hint(IMPLEMENTED));
                     }
                     _ => {
                         return Err(invalid(format!("invalid value for option \"replication\": \"{value}\""))
-                            .detail("Valid values: all, quorum, leaderless."));
+                            .detail("Valid values: all, quorum."));
                     }
                 });
             }
@@ -81,8 +87,8 @@ pub fn read(options: &[(String, String)], tablespace: Option<&String>) -> Result
             }
             "on_replica_down" => made.on_replica_down = Some(on_replica_down(value)?),
             "cache_ttl" => made.cache_ttl = Some(period(name, value)?),
-            "colocate_with" => made.colocate_with = Some(plain(value)),
-            "colocate_on" => made.colocate_on = Some(plain(value)),
+            "colocate_with" => made.colocate_with = Some(name_in_option(value)),
+            "colocate_on" => made.colocate_on = Some(name_in_option(value)),
             "retention" => made.retention = Some(period(name, value)?),
             "refresh" => made.refresh = Some(period(name, value)?),
             "topic" => made.topic = Some(value.clone()),
@@ -91,18 +97,18 @@ pub fn read(options: &[(String, String)], tablespace: Option<&String>) -> Result
                 return Err(invalid(format!("invalid value for option \"{name}\": \"{value}\""))
                     .detail("Valid values: reject, ignore."));
             }
-            "quorum" | "failures" | "election" | "write_quorum" | "read_quorum" | "sloppy_quorum" | "conflict"
-            | "topology" => {
+            "quorum" | "failures" | "election" => drop(made.group.insert(name.clone(), value.clone())),
+            "write_quorum" | "read_quorum" | "sloppy_quorum" | "conflict" | "topology" => {
                 return Err(Error::unsupported(format!(
                     "option \"{name}\" belongs to a replication protocol that is not implemented yet"
                 ))
-                .hint("replication = 'all' (read one copy, write all) is."));
+                .hint(IMPLEMENTED));
             }
             "fillfactor" | "parallel_workers" | "user_catalog_table" => {}
             name if name.starts_with("autovacuum_") || name.starts_with("toast.") || name.starts_with("toast_") => {}
             _ => {
                 return Err(invalid(format!("unrecognized parameter \"{name}\"")).hint(
-                    "Options of tables: fragments, replicas, sites, replication, read_balance, on_replica_down, cache_ttl, colocate_with, colocate_on.",
+                    "Options of tables: fragments, replicas, sites, replication, quorum, failures, election, read_balance, on_replica_down, cache_ttl, colocate_with, colocate_on.",
                 ));
             }
         }
@@ -145,7 +151,7 @@ pub(super) fn period(name: &str, value: &str) -> Result<Option<u64>> {
 
 /// A comma-separated list of names.
 fn sites(value: &str) -> Result<Vec<String>> {
-    let names: Vec<String> = value.split(',').map(plain).collect();
+    let names: Vec<String> = value.split(',').map(name_in_option).collect();
     for (at, name) in names.iter().enumerate() {
         if name.is_empty() {
             return Err(invalid(format!("invalid value for option \"sites\": \"{value}\""))
@@ -156,14 +162,6 @@ fn sites(value: &str) -> Result<Vec<String>> {
         }
     }
     Ok(names)
-}
-
-fn plain(name: &str) -> String {
-    let name = name.trim();
-    match name.strip_prefix('"').and_then(|n| n.strip_suffix('"')) {
-        Some(quoted) => quoted.replace("\"\"", "\""),
-        None => name.to_ascii_lowercase(),
-    }
 }
 
 fn number(name: &str, value: &str, most: u32) -> Result<u32> {

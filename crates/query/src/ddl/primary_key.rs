@@ -97,6 +97,7 @@ impl Binder<'_> {
             fragments,
             replicas: table.fragments.first().map_or(1, |f| u32::try_from(f.replicas.len()).unwrap_or(1)),
             replication: table.replication,
+            group: Default::default(),
             read_balance: table.read_balance,
             on_replica_down: table.on_replica_down,
             cache_ttl: self.catalog.cache_ttls.get(&table.id).copied(),

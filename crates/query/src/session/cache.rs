@@ -235,7 +235,7 @@ impl SqlSession {
             || bound.shares
             || txn.options().isolation != Isolation::ReadCommitted
             // What is committed may not be seen at each site yet.
-            || txn.options().read_consistency != ReadConsistency::Cluster
+            || txn.options().read_consistency == ReadConsistency::Site
             || txn.has_writes()
             || params.iter().any(|value| matches!(value, Value::Text(text) if tells_time(text)))
         {

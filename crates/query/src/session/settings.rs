@@ -162,6 +162,7 @@ impl Effective {
             synchronous_commit: values["synchronous_commit"] != "off",
             read_consistency: match values["atoll.read_consistency"].as_str() {
                 "site" => ReadConsistency::Site,
+                "follower" => ReadConsistency::Follower,
                 _ => ReadConsistency::Cluster,
             },
             small_plans: values["atoll.small_plans"] == "on",
@@ -364,7 +365,7 @@ impl Settings {
             "standard_conforming_strings" => only(&["on", "true", "1", "yes"]).map(|_| "on".into()),
             "atoll.cache_ttl" if lower == "tables" => Ok(lower),
             "atoll.small_plans" => only(&["on", "off"]).map(|_| lower.clone()),
-            "atoll.read_consistency" => only(&["site", "cluster"]).map(|_| lower.clone()),
+            "atoll.read_consistency" => only(&["site", "cluster", "follower"]).map(|_| lower.clone()),
             "default_transaction_isolation" | "transaction_isolation" => {
                 isolation(&lower).map(|_| lower.clone()).ok_or_else(invalid)
             }

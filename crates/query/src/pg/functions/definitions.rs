@@ -5,7 +5,7 @@
 
 use atoll_model::{
     BOOTSTRAP_ROLE, Catalog, ColumnId, Deferral, ForeignKey, FragmentBounds, Fragmentation, Index, NamedObject,
-    RangeBound, ReferentialAction, RelationId, SqlType, Table, Value,
+    RangeBound, ReferentialAction, RelationId, Replication, SqlType, Table, Value,
 };
 
 /// `pg_catalog`
@@ -198,6 +198,13 @@ pub fn partition_key(table: &Table) -> Option<String> {
         Fragmentation::Hash(cs) => format!("HASH ({})", list(table, cs)),
         Fragmentation::None | Fragmentation::Derived { .. } => return None,
     })
+}
+
+/// How a table is replicated: by quorum also if it was not declared so, and all copies that serve are at replica groups.
+pub fn replication(catalog: &Catalog, table: &Table) -> Replication {
+    let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas).peekable();
+    let lies_at_groups = sites.peek().is_some() && sites.all(|site| catalog.is_group(*site));
+    if lies_at_groups { Replication::Quorum } else { table.replication }
 }
 
 /// A fragment's bounds, as `FOR VALUES …`.

@@ -2,7 +2,7 @@
 
 use super::definitions::{self as def, last_name};
 use super::scalar::{Scalar, integer, text};
-use atoll_model::{Catalog, Error, ErrorKind, FragmentId, RelationId, Result, SqlType, Table, Value};
+use atoll_model::{Catalog, Error, ErrorKind, FragmentId, RelationId, Result, SiteId, SqlType, Table, Value};
 use std::sync::Arc;
 
 pub(super) fn functions(catalog: &Arc<Catalog>) -> Vec<Scalar> {
@@ -63,12 +63,15 @@ fn sizes(catalog: &Arc<Catalog>) -> Vec<Scalar> {
                     Value::Text(n) => s.name == *n,
                     oid => i64::from(s.id.0) == integer(oid),
                 });
+                // The members of a replica group store what is allocated to it.
+                let is_there =
+                    |at: &SiteId| site.is_some_and(|s| s.id == *at || catalog.stored_at(*at).contains(&s.id));
                 let everywhere = name == "pg_database_size";
                 let bytes: u64 = catalog
                     .tables
                     .values()
                     .flat_map(|t| t.fragments.iter().map(move |f| (t, f)))
-                    .filter(|(_, f)| everywhere || site.is_some_and(|s| f.replicas.contains(&s.id)))
+                    .filter(|(_, f)| everywhere || f.replicas.iter().any(is_there))
                     .map(|(t, f)| hooks.fragment_bytes(t, f.id))
                     .sum();
                 Ok(Value::Int8(i64::try_from(bytes).unwrap_or(i64::MAX)))

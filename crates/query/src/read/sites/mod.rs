@@ -25,7 +25,7 @@ use super::localize::table_of;
 use super::predicate;
 use super::table::AtollTable;
 use answer::Copies;
-use atoll_model::{SiteEngine, SiteId};
+use atoll_model::{Site, SiteEngine, SiteId};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use block::Block;
 use datafusion::common::Result;
@@ -56,11 +56,16 @@ pub(crate) fn hand_down(
     txn: &Arc<dyn Transaction>,
 ) -> Result<Option<LogicalPlan>> {
     let catalog = txn.catalog();
+    // A replica group answers as its members do.
+    let engine = |site: &Site| {
+        let member = site.group().and_then(|group| Some(catalog.site(group.members.first()?)?.engine));
+        member.unwrap_or(site.engine)
+    };
     let servers: HashMap<SiteId, (String, SiteEngine)> = catalog
         .sites
         .values()
         .filter(|site| cluster.answers_queries(site.id))
-        .map(|site| (site.id, (site.name.clone(), site.engine)))
+        .map(|site| (site.id, (site.name.clone(), engine(site))))
         .collect();
     if servers.is_empty() {
         return Ok(None);
