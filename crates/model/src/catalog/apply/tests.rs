@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 mod access;
 mod copies;
+mod groups;
 mod topics;
 
 /// A catalog and what was done to it.

@@ -1,0 +1,231 @@
+//! Replica groups: their options and members, what lies at them, and those that quorum tables make.
+
+use super::*;
+use std::time::Duration;
+
+fn options(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+    pairs.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect()
+}
+
+fn site(name: &str, engine: SiteEngine, pairs: &[(&str, &str)]) -> CatalogCommand {
+    CatalogCommand::CreateSite { name: name.into(), engine, options: options(pairs) }
+}
+
+fn group(name: &str, members: &str) -> CatalogCommand {
+    site(name, SiteEngine::Quorum, &[("members", members)])
+}
+
+fn set_members(group: &str, members: &str) -> CatalogCommand {
+    CatalogCommand::AlterSite { name: group.into(), changes: vec![OptionChange::Set("members".into(), members.into())] }
+}
+
+fn drop_site(name: &str) -> CatalogCommand {
+    CatalogCommand::DropSite { name: name.into() }
+}
+
+fn begin_move(table: &str, to: &str) -> CatalogCommand {
+    CatalogCommand::BeginMove { table: table.into(), fragment: table.into(), from: None, to: to.into() }
+}
+
+/// A table in one piece, with a copy at each of these sites.
+fn whole(name: &str, sites: &[&str]) -> NewTable {
+    at(with(table(name, "id integer key"), NewFragmentation::Copies), sites)
+}
+
+fn quorum(table: NewTable) -> NewTable {
+    NewTable { replication: Replication::Quorum, ..table }
+}
+
+/// The embedded sites `main`, `bj`, `hk` and `sh`, the databases `m1` to `m4`, and `g`, a group of the first three of those.
+fn databases() -> Script {
+    let mut script = Script::new();
+    for name in ["m1", "m2", "m3", "m4"] {
+        script.ok(site(name, SiteEngine::Mysql, &[("url", &format!("mysql://app@{name}/shop"))]));
+    }
+    script.ok(group("g", "m1, m2, m3"));
+    script
+}
+
+impl Script {
+    /// Applies a command as the node does, after the groups that it needs: their number.
+    #[track_caller]
+    fn with_groups(&mut self, mut command: CatalogCommand) -> usize {
+        let groups = self.catalog.allocate_to_groups(&mut command).unwrap_or_else(|e| panic!("{e}"));
+        let made = groups.len();
+        groups.into_iter().chain([command]).for_each(|command| self.ok(command));
+        made
+    }
+
+    #[track_caller]
+    fn create_with_groups(&mut self, table: NewTable) -> usize {
+        self.with_groups(CatalogCommand::CreateTable(Box::new(table)))
+    }
+
+    #[track_caller]
+    fn has_no_groups_for(&self, table: NewTable) -> String {
+        match self.catalog.allocate_to_groups(&mut CatalogCommand::CreateTable(Box::new(table))) {
+            Ok(groups) => panic!("accepted: {groups:?}"),
+            Err(e) => format!("{} {}", e.kind().sqlstate(), e.message()),
+        }
+    }
+}
+
+#[test]
+fn options_have_defaults_and_units() -> Result<()> {
+    let plain = GroupOptions::of(&options(&[("members", r#"A, "B", c"#)]))?;
+    let members = vec!["a".into(), "B".into(), "c".into()];
+    let (patience, max_log) = (Duration::from_millis(600), 1 << 30);
+    assert_eq!(plain, GroupOptions { members, quorum: Quorum::Majority, election: "seer".into(), patience, max_log });
+    assert_eq!(GroupOptions::list(plain.members.iter().map(String::as_str)), r#"a, "B", c"#);
+
+    let five = ("members", "a, b, c, d, e");
+    let all = [five, ("failures", "2"), ("election", "Bully"), ("patience", "2 s"), ("max_log", "16MB")];
+    let all = GroupOptions::of(&options(&all))?;
+    assert_eq!((all.quorum, all.election.as_str()), (Quorum::Cabinet { failures: 2 }, "bully"));
+    assert_eq!((all.patience, all.max_log), (Duration::from_secs(2), 16 << 20));
+    assert_eq!([Quorum::Majority, Quorum::Cabinet { failures: 1 }].map(|rule| rule.size(4)), [3, 2]);
+    Ok(())
+}
+
+#[test]
+fn options_that_are_refused() {
+    let script = Script::new();
+    let four = ("members", "main, bj, hk, sh");
+    for (pairs, why) in [
+        (&[][..], "needs the option \"members\""),
+        (&[("members", "bj, hk")], "3 to 15 members, not 2"),
+        (&[("members", "bj, hk, BJ")], "site \"bj\" is named more than once"),
+        (&[("members", "bj, hk, ")], "option \"members\""),
+        (&[four, ("url", "mysql://h/d")], "unrecognized site option \"url\""),
+        (&[four, ("quorum", "all")], "option \"quorum\""),
+        (&[four, ("quorum", "majority"), ("failures", "1")], "is for quorum 'cabinet'"),
+        (&[four, ("failures", "0")], "option \"failures\""),
+        (&[four, ("failures", "2")], "option \"failures\""),
+        (&[four, ("election", "dice")], "option \"election\""),
+        (&[four, ("patience", "600")], "option \"patience\""),
+        (&[four, ("patience", "1ms")], "option \"patience\""),
+        (&[four, ("max_log", "18446744073709551615GB")], "option \"max_log\""),
+    ] {
+        let refusal = script.refused(site("g", SiteEngine::Quorum, pairs));
+        assert!(refusal.starts_with("22023") && refusal.contains(why), "{pairs:?}: {refusal}");
+    }
+}
+
+#[test]
+fn members_are_sites_of_one_engine_that_fail_apart() {
+    let mut script = databases();
+    assert!(script.refused(group("h", "m1, m2, nowhere")).starts_with("42704"));
+    assert_eq!(script.refused(group("h", "m1, m2, bj")), "22023 members \"m1\" and \"bj\" are of different engines");
+    let nested = "22023 site \"g\" is a replica group, and cannot be a member of one";
+    assert_eq!(script.refused(group("h", "g, m2, m3")), nested);
+    assert_eq!(script.refused(set_members("g", "m1, m2, g")), nested);
+    for (name, node) in [("n1", "1"), ("n2", "2"), ("n2b", "2")] {
+        script.ok(site(name, SiteEngine::Embedded, &[("node", node)]));
+    }
+    assert_eq!(script.refused(group("h", "n1, n2, n2b")), "22023 members \"n2\" and \"n2b\" are at the same node");
+}
+
+#[test]
+fn a_member_is_dropped_when_it_is_replaced() {
+    let mut script = databases();
+    let needed = "2BP01 cannot drop site \"m3\" because it is a member of replica group \"g\"";
+    assert_eq!(script.refused(drop_site("m3")), needed);
+    script.ok(set_members("g", "m1, m2, m4"));
+    script.ok(drop_site("m3"));
+    script.create(whole("t", &["g"]));
+    assert!(script.refused(drop_site("g")).starts_with("2BP01"));
+}
+
+#[test]
+fn no_site_stores_a_fragment_twice() {
+    let mut script = databases();
+    script.ok(group("h", "m2, m3, m4"));
+    assert_eq!(script.refuse(whole("t", &["g", "m1"])), "22023 site \"m1\" would store fragment \"t\" twice");
+    script.create(whole("t", &["g"]));
+    for to in ["m2", "h"] {
+        assert_eq!(script.refused(begin_move("t", to)), "22023 site \"m2\" would store fragment \"t\" twice");
+    }
+    script.ok(begin_move("t", "m4"));
+    assert_eq!(script.refused(set_members("g", "m1, m2, m4")), "22023 site \"m4\" would store fragment \"t\" twice");
+}
+
+#[test]
+fn a_quorum_table_moves_between_groups_alone() {
+    let mut script = databases();
+    script.ok(group("h", "bj, hk, sh"));
+    assert_eq!(script.create_with_groups(quorum(whole("t", &["g"]))), 0);
+    let refusal = "22023 table \"t\" has replication = 'quorum', and site \"main\" is no replica group";
+    assert_eq!(script.refused(begin_move("t", "main")), refusal);
+    script.ok(begin_move("t", "h"));
+}
+
+#[test]
+fn a_table_of_the_members_is_adopted_once() {
+    let mut script = databases();
+    script.ok(group("h", "bj, hk, sh"));
+    let adopting = |name, site| NewTable { adopted: Some("shop.users".into()), ..whole(name, &[site]) };
+    assert!(script.refuse(adopting("users", "h")).starts_with("22023"));
+    script.create(adopting("users", "g"));
+    assert!(script.refuse(adopting("again", "m2")).starts_with("42P07"));
+    script.create(adopting("other", "m4"));
+}
+
+#[test]
+fn groups_are_made_in_turn_and_found_again() {
+    let mut script = Script::new();
+    assert_eq!(script.create_with_groups(quorum(table("a", "id integer key"))), 4);
+    assert_eq!(
+        script.fragments("a"),
+        [
+            "a_0 [0/4] @ main_bj_hk_group",
+            "a_1 [1/4] @ bj_hk_sh_group",
+            "a_2 [2/4] @ hk_sh_main_group",
+            "a_3 [3/4] @ sh_main_bj_group"
+        ]
+    );
+    assert_eq!(script.create_with_groups(quorum(whole("b", &["sh", "hk", "bj"]))), 0);
+    assert_eq!(script.fragments("b"), ["b [all] @ bj_hk_sh_group"]);
+    let bully = NewTable { group: options(&[("election", "bully")]), ..quorum(whole("c", &["bj", "hk", "sh"])) };
+    assert_eq!(script.create_with_groups(bully), 1);
+    assert_eq!(script.fragments("c"), ["c [all] @ bj_hk_sh_group1"]);
+    let derived = NewFragmentation::Derived { parent: "a".into(), column: "id".into() };
+    assert_eq!(script.create_with_groups(quorum(with(table("d", "id integer key"), derived))), 0);
+}
+
+#[test]
+fn the_sites_of_a_declared_fragment_become_a_group() {
+    let mut script = databases();
+    script.create_with_groups(quorum(at(
+        with(table("t", "id integer key"), NewFragmentation::List("id".into())),
+        &["g"],
+    )));
+    let fragment = |name: &str, bounds, sites: &[&str]| {
+        let sites = sites.iter().map(|site| (*site).into()).collect();
+        let fragment = NewFragment { name: name.into(), bounds, sites, adopted: None };
+        CatalogCommand::CreateFragment { table: "t".into(), fragment }
+    };
+    assert_eq!(script.with_groups(fragment("one", FragmentBounds::List(vec![Value::Int4(1)]), &[])), 0);
+    assert_eq!(script.with_groups(fragment("rest", FragmentBounds::Default, &["bj", "hk", "sh"])), 1);
+    assert_eq!(script.fragments("t"), ["one [list of 1] @ g", "rest [default] @ bj_hk_sh_group"]);
+}
+
+#[test]
+fn tables_for_which_no_groups_are_made() {
+    let script = databases();
+    let too_few = "22023 replication = 'quorum' needs 3 sites here, there are 2";
+    assert_eq!(script.has_no_groups_for(quorum(whole("t", &["bj", "hk"]))), too_few);
+    let idle = "22023 option \"failures\" is for the replica groups that replication = 'quorum' makes";
+    for table in [whole("t", &["bj", "hk", "sh"]), quorum(whole("t", &["g"]))] {
+        assert_eq!(script.has_no_groups_for(NewTable { group: options(&[("failures", "1")]), ..table }), idle);
+    }
+}
+
+#[test]
+fn format_4_is_written_only_while_there_is_a_group() {
+    let mut script = Script::new();
+    let before = script.catalog.format;
+    script.ok(group("g", "bj, hk, sh"));
+    assert!(before < 4 && script.catalog.format == 4);
+    script.ok(drop_site("g"));
+    assert_eq!(script.catalog.format, before);
+}
