@@ -6,13 +6,14 @@ use super::{Changed, check_rows, column_position, conflict, defaults, params, re
 use crate::pg::SessionAccess;
 use crate::pg::parse::Overriding;
 use crate::session::context::StatementContext;
-use crate::syntax::fold;
+use crate::syntax::{self, fold};
 use atoll_model::{Catalog, Column, Error, ErrorKind, Result, Row, SqlType, Table, Value};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::session::ResultColumn;
 use atoll_ports::site::RowChange;
 use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{Expr, FunctionArguments, Insert, OnInsert, Query, SetExpr, TableObject, With};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 /// Rows written by one call to the transaction: bounds the memory of `INSERT … SELECT` and COPY beside the write set itself.
@@ -226,7 +227,8 @@ impl Source {
                 let (ty, value) = match given {
                     Some(typed) => typed,
                     None => {
-                        let (mut types, mut values) = cx.query_rows(&format!("{with} SELECT {expr}")).await?;
+                        let (mut types, mut values) =
+                            cx.query_rows(&format!("{with} SELECT {expr}")).await.map_err(|e| about_quotes(e, expr))?;
                         let value = values.pop().and_then(|mut r| r.pop()).unwrap_or(Value::Null);
                         (types.pop().unwrap_or(SqlType::Text), value)
                     }
@@ -236,6 +238,22 @@ impl Source {
             rows.push(row);
         }
         Ok((rows, single))
+    }
+}
+
+/// In MySQL a text may stand in double quotes. Here that is a column, and VALUES has none.
+fn about_quotes(error: Error, expr: &Expr) -> Error {
+    let mut text = None;
+    let _ = syntax::expressions(expr, |part| match part {
+        Expr::Identifier(name) if name.quote_style == Some('"') && error.message().contains(&name.value) => {
+            text = Some(name.value.replace('\'', "''"));
+            ControlFlow::Break(())
+        }
+        _ => ControlFlow::Continue(()),
+    });
+    match text.filter(|_| error.kind() == ErrorKind::UndefinedColumn) {
+        Some(text) => error.hint(format!("Double quotes name a column. A text stands in single quotes: '{text}'.")),
+        None => error,
     }
 }
 
