@@ -7,19 +7,24 @@ import { name } from './server.js';
 /** Seconds that an event may wait, and a transaction may stay prepared, before it is worth a word. */
 const LONG = 30;
 
-function* ofSites({ nodes, sites, copies }) {
+function* ofSites({ nodes, sites, copies, members }) {
   const away = nodes.filter((node) => node.state === 'down' || (node.state === 'left' && sites.some((site) => site.node === node.node)));
   const alive = nodes.filter((node) => node.state === 'alive').length;
   for (const { node, address } of away) {
-    const { isHarmful, words } = without((site) => site.node === node, sites, copies);
+    const { isHarmful, words } = without((site) => site.node === node, sites, copies, members);
     const majority = alive <= away.length ? 'The others are no majority.' : alive - 1 <= away.length + 1 ? 'If one more node goes, the cluster has no majority.' : '';
     const advice = `Start it again at ${address} with its data directory: its copies catch up by themselves.`;
     yield { level: isHarmful ? 'bad' : 'warn', title: `Node ${node} is down`, words: `${words} ${majority} ${advice}`, link: ['cluster', 'See the cluster'] };
   }
   for (const site of sites.filter((site) => isDown(site) && !away.some(({ node }) => node === site.node))) {
-    const { isHarmful, words } = without((other) => other === site, sites, copies);
+    const { isHarmful, words } = without((other) => other === site, sites, copies, members);
     const advice = 'Start its server, or look at the network to it: Atoll connects again by itself.';
     yield { level: isHarmful ? 'bad' : 'warn', title: `Site ${site.name} does not answer`, words: `${words} ${advice}`, link: ['map', 'See what lies there'] };
+  }
+  const isTold = (member) => sites.some((site) => site.name === member && (isDown(site) || away.some(({ node }) => node === site.node)));
+  for (const { group_name, member, problem } of members.filter((one) => one.role === 'down' && !isTold(one.member))) {
+    const { isHarmful, words } = without((site) => site.name === member, sites, copies, members);
+    yield { level: isHarmful ? 'bad' : 'warn', title: `Member ${member} of ${group_name} is down`, words: `${words} ${problem ?? ''}`, link: ['cluster', 'See the group'] };
   }
   const behind = copies.filter((copy) => copy.state === 'behind');
   if (behind.length) {

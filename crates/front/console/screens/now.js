@@ -3,7 +3,7 @@
 import { html, useState } from '../vendor/preact.js';
 import { findings } from '../findings.js';
 import { Action, Panel, counted } from '../parts.js';
-import { COPIES, MOVES, NODES, SITES } from '../placement.js';
+import { COPIES, MEMBERS, MOVES, NODES, SITES } from '../placement.js';
 import { Line } from '../plot.js';
 import { useQuery } from '../server.js';
 
@@ -35,9 +35,9 @@ const Finding = ({ level, title, words, link, action }) => html`
 export default function Now() {
   const often = [NODES, SITES, COPIES].map((sql) => useQuery(sql));
   // These ask other nodes and sites, which may take long just when the first ones have something to say.
-  const rarely = [MOVES, CONSUMERS, VIEWS, DOUBTS].map((sql) => useQuery(sql, { period: 10000 }));
-  const show = (nodes, sites, copies, moves, consumers, views, doubts) => {
-    const found = findings({ nodes, sites, copies, moves, consumers, views, doubts });
+  const rarely = [MOVES, CONSUMERS, VIEWS, DOUBTS, MEMBERS].map((sql) => useQuery(sql, { period: 10000 }));
+  const show = (nodes, sites, copies, moves, consumers, views, doubts, members) => {
+    const found = findings({ nodes, sites, copies, moves, consumers, views, doubts, members });
     if (found.length) return found.map((finding) => html`<${Finding} ...${finding} />`);
     if ([...often, ...rarely].some((query) => query.error || !query.data)) return html`<p class="quiet">Nothing found so far.</p>`;
     const words = `${counted(sites.length, 'site')}, none of them known to be down. No copy is behind, no consumer stuck, no transaction in doubt.`;
