@@ -10,15 +10,17 @@ use atoll_adapters::services::Clients;
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::transport::grpc::PeerTls;
 use atoll_front::{FrontConfig, FrontHandle, Limits, Process, Tls};
-use atoll_model::{Catalog, Error, NodeId, Site as SiteDefinition, Table};
+use atoll_model::{Catalog, Error, NodeId, Site as SiteDefinition, Table, Timestamp};
 use atoll_node::{Environment, Node};
 use atoll_ports::cluster::Cluster;
+use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::site::{ParticipantId, Site};
 use atoll_query::{EngineOptions, SqlEngine, Workspace, WorkspaceOptions};
 use atoll_storage::{Store, StoreOptions};
 
+use crate::clock::Clock;
 use crate::config::ServeConfig;
-use crate::{cluster, password, process};
+use crate::{cluster, groups, password, process};
 
 /// All embedded sites of this process commit as one.
 const LOCAL: ParticipantId = ParticipantId(0);
@@ -119,19 +121,35 @@ pub fn sites(catalog: &Catalog) -> Vec<serde_json::Value> {
     catalog.sites.values().chain(catalog.services.values()).map(shown).collect()
 }
 
-struct Status(Arc<Node>);
+/// What a database by itself is to HTTP clients.
+struct Alone {
+    node: Arc<Node>,
+    clock: Clock,
+}
 
 #[async_trait]
-impl Process for Status {
+impl Process for Alone {
     async fn status(&self) -> serde_json::Value {
-        let catalog = self.0.catalog();
+        let catalog = self.node.catalog();
         serde_json::json!({
             "version": env!("CARGO_PKG_VERSION"),
             "catalog_version": catalog.version,
             "sites": sites(&catalog),
             "tables": catalog.tables.len(),
-            "transactions": self.0.open_transactions(),
+            "transactions": self.node.open_transactions(),
         })
+    }
+
+    async fn groups(&self) -> Vec<GroupInfo> {
+        groups::of(&*self.node).await
+    }
+
+    async fn elect_leader(&self, group: &str, policy: Option<&str>) -> atoll_model::Result<GroupElection> {
+        self.node.elect(group, policy).await
+    }
+
+    async fn timestamps(&self, count: u16) -> atoll_model::Result<Vec<Timestamp>> {
+        self.clock.draw(count).await
     }
 }
 
@@ -152,7 +170,8 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
             let node = Node::open(Box::new(Sites(embedded))).await?;
             let database = atoll_front::always(Arc::new(sql_engine(node.clone(), workspace(config)?, config)));
             let first = first_password(config)?;
-            let front = atoll_front::serve(front(config)?, database.clone(), Arc::new(Status(node.clone()))).await?;
+            let process = Arc::new(Alone { node: node.clone(), clock: Clock::new(store.clone()) });
+            let front = atoll_front::serve(front(config)?, database.clone(), process).await?;
             if let Some(password) = first {
                 tokio::spawn(password::give(database, password));
             }

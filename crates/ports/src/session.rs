@@ -4,6 +4,7 @@
 //! one implicit transaction, committed by `sync` if none failed and rolled back otherwise. After an error inside an explicit
 //! transaction every statement but `ROLLBACK`, `ROLLBACK TO` and `COMMIT` fails with 25P02.
 
+use crate::cluster::Use;
 use crate::objects::ObjectStore;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
@@ -202,6 +203,11 @@ pub trait Session: Send {
     /// Notices (severity, SQLSTATE, message) that arose since this was last called.
     fn notices(&mut self) -> Vec<Notice>;
 
+    /// Takes what the last statement has used. Of a query that is known when its rows are dropped.
+    fn take_usage(&mut self) -> Usage {
+        Usage::default()
+    }
+
     /// The columns of a cursor that DECLARE opened: to clients it is a portal, which they describe before they FETCH from it.
     fn cursor_columns(&self, _name: &str) -> Option<Vec<ResultColumn>> {
         None
@@ -209,6 +215,15 @@ pub trait Session: Send {
 
     /// A handle with which another connection cancels the running statement.
     fn canceller(&self) -> Arc<Canceller>;
+}
+
+/// What a statement has used.
+#[derive(Clone, Debug, Default)]
+pub struct Usage {
+    /// The copies that it has read or written.
+    pub copies: Vec<Use>,
+    /// Whether it was allowed to read at followers of replica groups.
+    pub reads_followers: bool,
 }
 
 /// What tells a request from others whose answers are kept.

@@ -7,14 +7,24 @@ use atoll_front::{Candidate, Election, NodeMetrics, Process};
 use atoll_model::{Error, ErrorKind, Result, Timestamp};
 use atoll_peers::coordinator::Policy;
 use atoll_peers::timestamps::ClusterTimestamps;
-use atoll_ports::cluster::NodeInfo;
+use atoll_ports::cluster::{Cluster as _, NodeInfo};
+use atoll_ports::group::{GroupElection, GroupInfo};
 
-use super::term::Terms;
+use super::current::Current;
+use super::term::{self, Terms};
+use crate::groups;
 
 /// This node.
 pub struct ThisNode {
     pub terms: Arc<Terms>,
     pub timestamps: Arc<ClusterTimestamps>,
+}
+
+impl ThisNode {
+    /// Its database, from the first term on.
+    fn current(&self) -> Option<Arc<Current>> {
+        self.terms.sessions.lock().as_ref().map(|(current, _)| current.clone())
+    }
 }
 
 #[async_trait]
@@ -47,7 +57,22 @@ impl Process for ThisNode {
             candidates: candidates.map(|c| Candidate { node: c.node.0, score: c.score.to_string() }).collect(),
         })
     }
+
+    async fn groups(&self) -> Vec<GroupInfo> {
+        let Some(current) = self.current() else { return vec![] };
+        groups::of(&*current).await
+    }
+
+    async fn elect_leader(&self, group: &str, policy: Option<&str>) -> Result<GroupElection> {
+        self.current().ok_or_else(term::vacant)?.elect(group, policy).await
+    }
+
     async fn timestamps(&self, count: u16) -> Result<Vec<Timestamp>> {
         self.timestamps.draw(count).await
+    }
+
+    async fn timestamp(&self) -> Option<Timestamp> {
+        // A write must not have the servers chosen: a cluster that is still small would keep one for ever.
+        self.timestamps.next().await.ok()
     }
 }

@@ -1,8 +1,9 @@
-//! What a node shows of its cluster and does for it: elections, timestamps, figures of nodes.
+//! What a node shows of its cluster and does for it: elections, timestamps, figures of nodes and members.
 //!
-//! Invariant: only a superuser changes who coordinates; what changes nothing is for whoever may see the node's state.
+//! Invariant: only a superuser changes who coordinates or leads; what changes nothing is for whoever may see the node's state.
 
 use super::auth::Guard;
+use super::groups::{self, LeaderElection, MemberMetrics};
 use super::process::{Election, NodeMetrics, Process};
 use super::{Failure, body};
 use crate::client::Client;
@@ -13,6 +14,7 @@ use axum::Json;
 use axum::extract::{Extension, Path, Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use utoipa::ToSchema;
@@ -44,7 +46,7 @@ impl Elections {
         if settings.iter().any(|(name, value)| name == "is_superuser" && value == "on") {
             return Ok(());
         }
-        Err(Error::new(ErrorKind::InsufficientPrivilege, "must be superuser to have a coordinator elected"))
+        Err(Error::new(ErrorKind::InsufficientPrivilege, "must be superuser to ask for an election"))
     }
 }
 
@@ -52,21 +54,32 @@ impl Elections {
 #[derive(Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ElectionRequest {
-    /// `raft`: any node that is up to date; `bully`: the one with the highest number; `seer`: the one with the shortest predicted delay of a commit. Without
-    /// it, the one that the node was started with.
+    /// The replica group whose leader is elected. Without it: in a cluster, the node that coordinates; otherwise the leader of the only group.
+    group: Option<String>,
+    /// `raft`: any that is up to date; `bully`: the node with the highest number, or the last member; `seer`: the one with the shortest predicted delay of a
+    /// commit. Without it, the group's own, or the one that the node was started with.
     #[schema(example = "seer")]
     policy: Option<String>,
 }
 
-/// Finds out now which node should coordinate the cluster. If it is another one than before, that takes over.
+/// How an election has ended.
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+pub(super) enum Elected {
+    Coordinator(Election),
+    Leader(LeaderElection),
+}
+
+/// Finds out now which member should lead a replica group, or which node should coordinate the cluster. If it is another one than before, that takes over.
 #[utoipa::path(
     post,
     path = "/elect-leader",
     request_body = Option<ElectionRequest>,
     responses(
-        (status = 200, description = "Who is nominated, and how each node scored", body = Election),
+        (status = 200, description = "Who leads or is nominated, and how each one scored", body = Elected),
         (status = 403, description = "The user is no superuser", body = super::ErrorAnswer),
-        (status = 409, description = "The process is a database by itself", body = super::ErrorAnswer),
+        (status = 404, description = "There is no such group", body = super::ErrorAnswer),
+        (status = 409, description = "There is neither a cluster nor a group", body = super::ErrorAnswer),
         (status = "4XX", description = "The request is wrong", body = super::ErrorAnswer),
         (status = "5XX", description = "No election is possible now", body = super::ErrorAnswer),
     ),
@@ -77,10 +90,16 @@ pub(super) async fn elect(
     Extension(client): Extension<Client>,
     Extension(database): Extension<Arc<dyn Database>>,
     request: Request,
-) -> Result<Json<Election>, Failure> {
+) -> Result<Json<Elected>, Failure> {
     elections.check_superuser(&*database, client, request.headers(), request.uri()).await?;
-    let ElectionRequest { policy } = body::optional(request).await?;
-    Ok(Json(elections.process.elect(policy.as_deref()).await?))
+    let ElectionRequest { group, policy } = body::optional(request).await?;
+    let process = &*elections.process;
+    if group.is_none() && !process.nodes().is_empty() {
+        return Ok(Json(Elected::Coordinator(process.elect(policy.as_deref()).await?)));
+    }
+    let group = groups::choose(process, group.as_deref()).await?.name;
+    let election = process.elect_leader(&group, policy.as_deref()).await?;
+    Ok(Json(Elected::Leader(LeaderElection::new(group, election))))
 }
 
 /// How many timestamps.
@@ -99,13 +118,12 @@ pub(super) struct TimestampAnswer {
     timestamps: Vec<u64>,
 }
 
-/// Draws a timestamp: unique in the cluster, and greater than each that was received anywhere before this was asked.
+/// Draws a timestamp: unique in the database, and greater than each that was received anywhere before this was asked.
 #[utoipa::path(
     get,
     path = "/timestamp",
     responses(
         (status = 200, description = "A timestamp", body = TimestampAnswer),
-        (status = 409, description = "The process is a database by itself", body = super::ErrorAnswer),
         (status = "5XX", description = "Too few timestamp servers answer", body = super::ErrorAnswer),
     ),
     security((), ("basic" = []), ("bearer" = [])),
@@ -121,7 +139,6 @@ pub(super) async fn timestamp(State(process): State<Arc<dyn Process>>) -> Result
     request_body = Option<TimestampRequest>,
     responses(
         (status = 200, description = "So many timestamps", body = TimestampAnswer),
-        (status = 409, description = "The process is a database by itself", body = super::ErrorAnswer),
         (status = "4XX", description = "The request is wrong", body = super::ErrorAnswer),
         (status = "5XX", description = "Too few timestamp servers answer", body = super::ErrorAnswer),
     ),
@@ -145,31 +162,47 @@ async fn draw(process: &dyn Process, count: u16) -> Result<Json<TimestampAnswer>
     Ok(Json(TimestampAnswer { timestamps: drawn.into_iter().map(|timestamp| timestamp.0).collect() }))
 }
 
-/// Shows what this node knows of a node of the cluster.
+/// Figures of a node, or of a member of replica groups.
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+pub(super) enum Metrics {
+    Node(NodeMetrics),
+    Member(MemberMetrics),
+}
+
+/// Shows what this node knows of a node of the cluster, or of a member of replica groups.
 #[utoipa::path(
     get,
     path = "/metrics/{node}",
-    params(("node" = u16, Path, description = "The node's number")),
+    params(("node" = String, Path, description = "A node's number, or a member's name")),
     responses(
-        (status = 200, description = "Its state and figures", body = NodeMetrics),
-        (status = 404, description = "There is no such node", body = super::ErrorAnswer),
+        (status = 200, description = "Its state and figures", body = Metrics),
+        (status = 404, description = "There is no such node or member", body = super::ErrorAnswer),
     ),
     security((), ("basic" = []), ("bearer" = [])),
 )]
 pub(super) async fn node_metrics(
     State(process): State<Arc<dyn Process>>,
     Path(name): Path<String>,
-) -> Result<Json<NodeMetrics>, Failure> {
+) -> Result<Json<Metrics>, Failure> {
     let mut nodes = process.nodes();
     if let Some(at) = nodes.iter().position(|node| node.node.to_string() == name) {
-        return Ok(Json(nodes.swap_remove(at)));
+        return Ok(Json(Metrics::Node(nodes.swap_remove(at))));
+    }
+    let groups = process.groups().await;
+    if let Some(member) = MemberMetrics::of(&name, &groups) {
+        return Ok(Json(Metrics::Member(member)));
     }
     let known: Vec<String> = nodes.iter().take(NODES).map(|node| node.node.to_string()).collect();
-    let hint = match known.is_empty() {
+    let mut hint = match known.is_empty() {
         true => "This process is a database by itself: its metrics are at /metrics.".to_owned(),
         false => format!("The nodes of this cluster are {}.", known.join(", ")),
     };
-    let error = Error::new(ErrorKind::UndefinedObject, format!("there is no node \"{name}\"")).hint(hint);
+    let members: BTreeSet<&str> = groups.iter().flat_map(|group| &group.members).map(|m| m.name.as_str()).collect();
+    if !members.is_empty() {
+        hint += &format!(" The members of replica groups are {}.", Vec::from_iter(members).join(", "));
+    }
+    let error = Error::new(ErrorKind::UndefinedObject, format!("there is no node or member \"{name}\"")).hint(hint);
     Err(Failure::with_status(StatusCode::NOT_FOUND, error))
 }
 

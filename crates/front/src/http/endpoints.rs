@@ -97,7 +97,7 @@ async fn answer(
         params: statement.parameters.iter().map(|name| given.value(name)).collect(),
     });
     let startup = endpoints.queries.startup(user.clone(), Some(catalog.owner_of(endpoint.id).to_owned()));
-    let terms = Terms { returns: Some(endpoint.definition.returns), once };
+    let terms = Terms { returns: Some(endpoint.definition.returns), once, is_stamped: false };
     let answer = endpoints.queries.clone().ask(database, startup, steps.collect(), terms).await?;
     if endpoint.definition.returns == Returns::Blob {
         // Ids may come from anywhere.

@@ -50,6 +50,13 @@ pub(super) fn write(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Vec<u8>
     }
 }
 
+/// A moment, given in microseconds since 1970, in ISO 8601.
+pub(super) fn moment(micros: i64) -> String {
+    let mut quoted = Vec::new();
+    write(&SqlType::TimestampTz(None), Cell::Timestamp(micros), &Zone::UTC, &mut quoted);
+    String::from_utf8_lossy(&quoted).trim_matches('"').to_owned()
+}
+
 /// The text form as a JSON string.
 fn quoted(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Vec<u8>) {
     let mut plain = Vec::new();

@@ -10,12 +10,14 @@ mod cluster;
 mod console;
 mod endpoints;
 mod entry;
+mod groups;
 mod json;
 mod measure;
 mod once;
 mod process;
 mod query;
 mod token;
+mod trace;
 
 pub use process::{Candidate, Election, NodeMetrics, Process};
 
@@ -35,6 +37,7 @@ use axum::{Json, Router};
 use cluster::Elections;
 use endpoints::Endpoints;
 use entry::Observers;
+use groups::Groups;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use metrics::gauge;
@@ -52,6 +55,7 @@ use tokio_rustls::{TlsAcceptor, rustls};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::Service;
+use trace::Tracer;
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
 use utoipa::{Modify, OpenApi, ToSchema};
 
@@ -153,10 +157,21 @@ impl FromRef<Observed> for Arc<dyn Process> {
     }
 }
 
+/// The state of a process, and of its cluster.
+#[derive(Serialize, ToSchema)]
+struct StatusAnswer {
+    /// Version, nodes, sites, tables …
+    #[serde(flatten)]
+    #[schema(value_type = Object)]
+    process: serde_json::Value,
+    #[serde(flatten)]
+    groups: Groups,
+}
+
 /// Shows the cluster as this node sees it.
-#[utoipa::path(get, path = "/status", responses((status = 200, description = "The cluster's state", body = Object)))]
-async fn status(State(process): State<Arc<dyn Process>>) -> Json<serde_json::Value> {
-    Json(process.status().await)
+#[utoipa::path(get, path = "/status", responses((status = 200, description = "The cluster's state", body = StatusAnswer)))]
+async fn status(State(process): State<Arc<dyn Process>>) -> Json<StatusAnswer> {
+    Json(StatusAnswer { process: process.status().await, groups: Groups::new(process.groups().await) })
 }
 
 /// Says that the process lives.
@@ -180,6 +195,7 @@ async fn ready(State(access): State<Access>) -> Result<Json<serde_json::Value>, 
 async fn metrics_text(State(observed): State<Observed>) -> impl IntoResponse {
     let mut text = observed.metrics.as_ref().map(PrometheusHandle::render).unwrap_or_default();
     cluster::write_gauges(&observed.process.nodes(), &mut text);
+    groups::write_metrics(&observed.process.groups().await, &mut text);
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)
 }
 
@@ -196,6 +212,7 @@ async fn metrics_text(State(observed): State<Observed>) -> impl IntoResponse {
         metrics_text,
         cluster::node_metrics,
         cluster::elect,
+        groups::select_quorum,
         cluster::timestamp,
         cluster::timestamps,
         token::issue
@@ -241,6 +258,7 @@ fn router(
         limits: config.limits.clone(),
         metrics: StatementMetrics::new("http"),
         database_name: config.database.clone(),
+        tracer: Tracer::new(process.clone()),
     });
     let elections =
         Arc::new(Elections { guard: guard.clone(), database_name: config.database.clone(), process: process.clone() });
@@ -254,6 +272,7 @@ fn router(
         .route("/status", get(status))
         .route("/metrics", get(metrics_text))
         .route("/metrics/{node}", get(cluster::node_metrics))
+        .route("/select-quorum", post(groups::select_quorum))
         .route("/timestamp", get(cluster::timestamp).post(cluster::timestamps))
         .route_layer(observers)
         .with_state(Observed { process, metrics })

@@ -3,11 +3,12 @@
 use async_trait::async_trait;
 use atoll_model::{Error, ErrorKind, Result, Timestamp};
 use atoll_ports::cluster::NodeInfo;
+use atoll_ports::group::{GroupElection, GroupInfo};
 use serde::Serialize;
 use std::time::Duration;
 use utoipa::ToSchema;
 
-/// What a process is and does besides its database. A node of a cluster answers everything; what is here already is for a database by itself.
+/// What a process is and does besides its database. What is here already is for one without a cluster, replica groups or a clock.
 #[async_trait]
 pub trait Process: Send + Sync {
     /// What `/status` shows: nodes, sites, tables …
@@ -28,13 +29,31 @@ pub trait Process: Send + Sync {
         Err(alone("has no coordinator to elect"))
     }
 
-    /// Draws so many timestamps, in ascending order: unique in the cluster, and greater than all that were received anywhere before the call.
+    /// The replica groups, without a long wait. One whose driver does not answer has that problem, and no members.
+    async fn groups(&self) -> Vec<GroupInfo> {
+        vec![]
+    }
+
+    /// As [`Cluster::elect`](atoll_ports::cluster::Cluster::elect).
     ///
     /// # Errors
-    /// `NotInPrerequisiteState`: there is no cluster; `SiteUnavailable`: too few of its timestamp servers answer.
+    /// As there.
+    async fn elect_leader(&self, group: &str, _policy: Option<&str>) -> Result<GroupElection> {
+        Err(Error::new(ErrorKind::UndefinedObject, format!("replica group \"{group}\" does not exist")))
+    }
+
+    /// Draws so many timestamps, in ascending order: unique in the database, and greater than all that were received anywhere before the call.
+    ///
+    /// # Errors
+    /// `NotInPrerequisiteState`: there is no clock; `SiteUnavailable`: too few of a cluster's timestamp servers answer.
     async fn timestamps(&self, count: u16) -> Result<Vec<Timestamp>> {
         let _ = count;
         Err(alone("gives no timestamps"))
+    }
+
+    /// One of those for a write, which does without if there is none to be had.
+    async fn timestamp(&self) -> Option<Timestamp> {
+        self.timestamps(1).await.ok()?.pop()
     }
 }
 

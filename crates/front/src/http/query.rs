@@ -7,6 +7,7 @@ use super::FIRST_PROCESS_ID;
 use super::auth::Guard;
 use super::json::{self, Given};
 use super::once::Once;
+use super::trace::{Trace, Tracer};
 use super::{Failure, body};
 use crate::cells::{Cell, columns_of};
 use crate::client::Client;
@@ -34,6 +35,7 @@ pub(super) struct Queries {
     pub(super) limits: Limits,
     pub(super) metrics: StatementMetrics,
     pub(super) database_name: String,
+    pub(super) tracer: Tracer,
 }
 
 /// A statement with its parameters.
@@ -63,10 +65,10 @@ pub(super) struct QueryAnswer {
     pub(super) columns: Vec<AnswerColumn>,
     /// Rows returned, inserted, updated or deleted.
     pub(super) rows_affected: u64,
-    /// The sites that took part, where the engine tells.
+    /// The sites that were read or written, if any. For a replica group it is the leader, or the group itself where a follower may have answered.
     #[serde(skip_serializing_if = "Option::is_none")]
     executed_on: Option<Vec<String>>,
-    /// The commit's timestamp, where the engine tells.
+    /// Of a request that has written: one as `/timestamp` gives them, if there is one to be had.
     #[serde(skip_serializing_if = "Option::is_none")]
     timestamp: Option<u64>,
     /// Whether rows beyond the limit were left out of `data`.
@@ -77,6 +79,9 @@ pub(super) struct QueryAnswer {
     /// It was given to the same request before.
     #[serde(skip)]
     pub(super) is_repeated: bool,
+    /// What all statements of the request have used.
+    #[serde(skip)]
+    trace: Trace,
 }
 
 impl QueryAnswer {
@@ -93,6 +98,7 @@ impl QueryAnswer {
             truncated: false,
             notices: vec![],
             is_repeated: true,
+            trace: Trace::default(),
         }
     }
 
@@ -151,16 +157,23 @@ pub(super) async fn query(
     let params = request.params.into_iter().map(Given::Text).collect();
     let step = Step { sql: request.query, declared: vec![], params };
     let startup = queries.startup(user, None);
-    Ok(Json(queries.ask(&*database, startup, vec![step], Terms::default()).await?))
+    let terms = Terms { is_stamped: true, ..Terms::default() };
+    let mut answer = queries.clone().ask(&*database, startup, vec![step], terms).await?;
+    if !answer.trace.is_empty() {
+        answer.executed_on = Some(queries.tracer.sites(&answer.trace, &database.catalog()).await);
+    }
+    Ok(Json(answer))
 }
 
-/// What an endpoint promises of its answer.
+/// What is promised of an answer.
 #[derive(Default)]
 pub(super) struct Terms {
     /// What that has to be, or nothing is kept.
     pub(super) returns: Option<Returns>,
     /// The request counts once, however often it comes.
     pub(super) once: Option<Once>,
+    /// It has a timestamp, if anything was written.
+    pub(super) is_stamped: bool,
 }
 
 /// A text of statements, which may have parameters if it is a single one.
@@ -267,7 +280,11 @@ async fn agreed(
     {
         return Ok(before);
     }
-    let answer = statements(queries, session, canceller, steps).await?;
+    let mut answer = statements(queries, session, canceller, steps).await?;
+    if terms.is_stamped {
+        // Before the commit, while the rows are locked: who writes them next gets a greater one.
+        answer.timestamp = queries.tracer.timestamp(&answer.trace).await;
+    }
     if let Some(returns) = terms.returns {
         answer.check(returns)?;
     }
@@ -284,6 +301,7 @@ async fn statements(
     steps: &[Step],
 ) -> Result<QueryAnswer> {
     let mut answer = Rows::default().answer("", None)?;
+    let mut trace = Trace::default();
     for step in steps {
         let statements = session.parse(&step.sql)?;
         if statements.len() > 1 && !step.params.is_empty() {
@@ -308,13 +326,14 @@ async fn statements(
             let execution = session.execute(&prepared, params).await?;
             let (kind, next) = collect(execution, session.zone(), canceller, &queries.limits).await?;
             queries.metrics.statement(kind, started.elapsed());
+            trace.add(kind, session.take_usage());
             if !next.columns.is_empty() {
                 queries.metrics.rows(next.rows_affected);
             }
             answer = next;
         }
     }
-    Ok(answer)
+    Ok(QueryAnswer { trace, ..answer })
 }
 
 async fn collect(
@@ -450,6 +469,7 @@ impl Rows {
             truncated: self.truncated,
             notices: Vec::new(),
             is_repeated: false,
+            trace: Trace::default(),
         })
     }
 }

@@ -70,7 +70,7 @@ async fn front(limits: Limits) -> (FrontHandle, Arc<Fake>) {
     open(limits, Arc::new(Alone)).await
 }
 
-async fn open(limits: Limits, process: Arc<dyn Process>) -> (FrontHandle, Arc<Fake>) {
+pub async fn open(limits: Limits, process: Arc<dyn Process>) -> (FrontHandle, Arc<Fake>) {
     let fake = Fake::new();
     let config = FrontConfig {
         sql_addr: "127.0.0.1:0".parse().unwrap(),
@@ -82,13 +82,13 @@ async fn open(limits: Limits, process: Arc<dyn Process>) -> (FrontHandle, Arc<Fa
     (handle, fake)
 }
 
-const JSON: &str = "Content-Type: application/json";
+pub const JSON: &str = "Content-Type: application/json";
 
 async fn query(front: &FrontHandle, body: Value) -> (u16, Value) {
     ask(front, "POST", "/query", &[JSON], &body.to_string()).await
 }
 
-async fn ask(front: &FrontHandle, method: &str, path: &str, headers: &[&str], body: &str) -> (u16, Value) {
+pub async fn ask(front: &FrontHandle, method: &str, path: &str, headers: &[&str], body: &str) -> (u16, Value) {
     let (status, text) = request(front.http_addr(), method, path, headers, body).await;
     (status, serde_json::from_str(&text).unwrap())
 }
@@ -251,7 +251,10 @@ async fn who_may_ask() {
 async fn status_health_metrics_description() {
     let (front, _fake) = front(Limits::default()).await;
     let addr = front.http_addr();
-    assert_eq!(request(addr, "GET", "/status", &[], "").await, (200, "{\"sites\":[\"beijing\"]}".to_string()));
+    assert_eq!(
+        request(addr, "GET", "/status", &[], "").await,
+        (200, r#"{"sites":["beijing"],"groups":[]}"#.to_string())
+    );
     assert_eq!(
         request(addr, "GET", "/health", &["Host: anything"], "").await,
         (200, "{\"status\":\"ok\"}".to_string())
@@ -280,6 +283,7 @@ async fn status_health_metrics_description() {
         "/metrics",
         "/metrics/{node}",
         "/elect-leader",
+        "/select-quorum",
         "/timestamp",
         "/tokens",
     ] {
@@ -401,6 +405,7 @@ async fn a_database_by_itself_has_no_cluster() {
     let (front, _fake) = front(Limits::default()).await;
     for (method, path, status) in [
         ("POST", "/elect-leader", 409),
+        ("POST", "/select-quorum", 409),
         ("GET", "/timestamp", 409),
         ("POST", "/timestamp", 409),
         ("GET", "/metrics/1", 404),

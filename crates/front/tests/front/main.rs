@@ -2,6 +2,7 @@
 
 mod access;
 mod fake;
+mod groups;
 mod http;
 #[path = "fake/raw.rs"]
 mod raw;

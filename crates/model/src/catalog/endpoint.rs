@@ -20,7 +20,7 @@ const MAX_PATH: usize = 1024;
 const MAX_BODY: usize = 1 << 20;
 
 /// First parts of paths at which Atoll itself answers.
-pub const OWN_PATHS: [&str; 11] = [
+pub const OWN_PATHS: [&str; 12] = [
     "console",
     "query",
     "blobs",
@@ -30,6 +30,7 @@ pub const OWN_PATHS: [&str; 11] = [
     "ready",
     "metrics",
     "elect-leader",
+    "select-quorum",
     "timestamp",
     "openapi.json",
 ];

@@ -147,6 +147,7 @@ impl Shared {
             canceller,
             listed,
             notices,
+            used: Arc::default(),
         })
     }
 

@@ -112,7 +112,7 @@ impl SqlSession {
         let began = Instant::now();
         let done = super::change::changed(&cx, &bound).await;
         let done = done.map(|(tag, changed)| Execution::Done { tag, rows: Some(changed.rows) });
-        self.engine.tallies.count(&prepared, Some(&txn), began, done).map(|_| ())
+        self.engine.tallies.count(&prepared, Some(&txn), &self.used, began, done).map(|_| ())
     }
 
     /// Tries a consumer's statements for no events at all.

@@ -54,14 +54,14 @@ use crate::dml;
 use crate::keyed;
 use crate::pg::parse::{self, Statement};
 use crate::privileges::{Authority, Identity};
-use crate::syntax::fold;
 use async_trait::async_trait;
 use atoll_model::{Blob, Catalog, Error, ErrorKind, MAX_SECOND_DIGITS, Outcome, Result, Site, SqlType, Value, Zone};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{
     Canceller, Execution, KeptAnswer, Notice, Parsed, Prepared, RequestKey, ResultColumn, Session, TransactionStatus,
+    Usage,
 };
-use atoll_ports::site::{BranchOptions, Isolation};
+use atoll_ports::site::{BranchOptions, Isolation, ReadConsistency};
 use bound::{Bound, Kind};
 use constants::Instance;
 use context::{SequenceValues, StatementContext};
@@ -95,6 +95,7 @@ pub(crate) struct SqlSession {
     canceller: Arc<Canceller>,
     listed: activity::Listed,
     notices: Vec<Notice>,
+    used: tallies::Used,
 }
 
 impl SqlSession {
@@ -202,19 +203,6 @@ impl SqlSession {
             self.end_cursors(committed);
         }
         self.advisory.end_transaction().await;
-    }
-
-    /// Columns that only the session knows: those of EXECUTE and FETCH.
-    fn known_columns(&self, statement: &Statement) -> Option<Vec<ResultColumn>> {
-        let Statement::Sql(ast) = statement else { return None };
-        match ast.as_ref() {
-            Ast::Execute { name: Some(name), .. } => {
-                let name = name.0.last().and_then(|p| p.as_ident()).map(fold)?;
-                self.named.get(&name).map(|named| named.prepared.columns.clone())
-            }
-            Ast::Fetch { name, .. } => Some(self.cursor_columns(name)),
-            _ => None,
-        }
     }
 
     fn notice(&mut self, severity: &'static str, sqlstate: &'static str, message: impl Into<String>) {
@@ -526,8 +514,11 @@ impl Session for SqlSession {
         };
         // What the engine asks for itself is no load.
         let is_own = self.process_id < 0;
-        let result =
-            if is_own { result } else { self.engine.tallies.count(prepared, self.current.txn(), began, result) };
+        let result = if is_own {
+            result
+        } else {
+            self.engine.tallies.count(prepared, self.current.txn(), &self.used, began, result)
+        };
         if let Err(error) = &result {
             tracing::debug!(sqlstate = error.kind().sqlstate(), error = %error, "statement failed");
             self.current.fail();
@@ -581,6 +572,13 @@ impl Session for SqlSession {
 
     fn notices(&mut self) -> Vec<Notice> {
         std::mem::take(&mut self.notices)
+    }
+
+    fn take_usage(&mut self) -> Usage {
+        let mut copies = std::mem::take(&mut *self.used.lock());
+        // A statement that is not counted leaves them with its transaction.
+        copies.extend(self.current.txn().into_iter().flat_map(|txn| txn.take_uses()));
+        Usage { copies, reads_followers: self.settings.read_consistency() == ReadConsistency::Follower }
     }
 
     fn cursor_columns(&self, name: &str) -> Option<Vec<ResultColumn>> {

@@ -6,9 +6,11 @@ use super::bound::{self, Bound, Kind};
 use super::constants::{self, Instance};
 use super::{SqlSession, plans};
 use crate::pg::parse::Statement;
+use crate::syntax::fold;
 use atoll_model::{Catalog, Error, ErrorKind, Result, SqlType};
 use atoll_ports::cluster::Transaction;
-use atoll_ports::session::Prepared;
+use atoll_ports::session::{Prepared, ResultColumn};
+use datafusion::sql::sqlparser::ast::Statement as Ast;
 use std::sync::Arc;
 
 impl SqlSession {
@@ -40,6 +42,19 @@ impl SqlSession {
             self.engine.plans.keep(key, &catalog, &prepared);
         }
         Ok(prepared)
+    }
+
+    /// Columns that only the session knows: those of EXECUTE and FETCH.
+    fn known_columns(&self, statement: &Statement) -> Option<Vec<ResultColumn>> {
+        let Statement::Sql(ast) = statement else { return None };
+        match ast.as_ref() {
+            Ast::Execute { name: Some(name), .. } => {
+                let name = name.0.last().and_then(|p| p.as_ident()).map(fold)?;
+                self.named.get(&name).map(|named| named.prepared.columns.clone())
+            }
+            Ast::Fetch { name, .. } => Some(self.cursor_columns(name)),
+            _ => None,
+        }
     }
 
     /// A query as an instance of one that is kept for others, too.

@@ -126,6 +126,7 @@ impl Tallies {
         self: &Arc<Self>,
         prepared: &Prepared,
         txn: Option<&Arc<dyn Transaction>>,
+        used: &Used,
         began: Instant,
         done: Result<Execution>,
     ) -> Result<Execution> {
@@ -140,18 +141,19 @@ impl Tallies {
             *bound.tally.lock() = Arc::downgrade(&known);
             known
         });
-        let uses = txn.map(|txn| txn.take_uses()).unwrap_or_default();
+        let mut uses = txn.map(|txn| txn.take_uses()).unwrap_or_default();
         let rows = match done {
             Ok(Execution::Batches { columns, schema, stream, tag }) => {
                 let (tallies, txn, call) = (self.clone(), txn.map(Arc::downgrade), Call::default());
-                let stream = Counted { stream, tallies, known, txn, began, call, uses }.boxed();
+                let stream = Counted { stream, tallies, known, txn, began, call, uses, used: used.clone() }.boxed();
                 return Ok(Execution::Batches { columns, schema, stream, tag });
             }
             Ok(Execution::Rows { ref rows, .. }) => rows.len() as u64,
             Ok(Execution::Done { rows, .. }) => rows.unwrap_or_default(),
             _ => 0,
         };
-        self.add(&known, Call { took: began.elapsed(), failed: done.is_err(), rows, ..Call::default() }, uses);
+        self.add(&known, Call { took: began.elapsed(), failed: done.is_err(), rows, ..Call::default() }, &mut uses);
+        *used.lock() = uses;
         done
     }
 
@@ -162,7 +164,7 @@ impl Tallies {
         }
     }
 
-    fn add(&self, known: &Known, mut call: Call, mut uses: Vec<Use>) {
+    fn add(&self, known: &Known, mut call: Call, uses: &mut Vec<Use>) {
         uses.sort_unstable();
         uses.dedup();
         call.fragments = uses.chunk_by(|a, b| a.fragment == b.fragment).count() as u64;
@@ -180,6 +182,9 @@ impl Tallies {
     }
 }
 
+/// The copies that a session's last counted statement has used.
+pub(super) type Used = Arc<Mutex<Vec<Use>>>;
+
 /// A query's rows on their way.
 struct Counted {
     stream: BatchStream,
@@ -189,6 +194,7 @@ struct Counted {
     began: Instant,
     call: Call,
     uses: Vec<Use>,
+    used: Used,
 }
 
 impl Stream for Counted {
@@ -210,7 +216,8 @@ impl Drop for Counted {
         // Scans may have begun after the first rows.
         let mut uses = self.txn.as_ref().and_then(Weak::upgrade).map(|txn| txn.take_uses()).unwrap_or_default();
         uses.append(&mut self.uses);
-        self.tallies.add(&self.known, Call { took: self.began.elapsed(), ..self.call }, uses);
+        self.tallies.add(&self.known, Call { took: self.began.elapsed(), ..self.call }, &mut uses);
+        *self.used.lock() = uses;
     }
 }
 

@@ -1,0 +1,128 @@
+//! What HTTP makes of what the drivers of replica groups say.
+
+use crate::http::{JSON, ask, open};
+use crate::request::request;
+use async_trait::async_trait;
+use atoll_front::{Limits, Process};
+use atoll_model::{Result, SiteId};
+use atoll_ports::group::{GroupElection, GroupInfo, MemberInfo, Role};
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A database by itself with these groups.
+struct Grouped(Vec<GroupInfo>);
+
+#[async_trait]
+impl Process for Grouped {
+    async fn status(&self) -> Value {
+        json!({ "tables": 1 })
+    }
+
+    async fn groups(&self) -> Vec<GroupInfo> {
+        self.0.clone()
+    }
+
+    async fn elect_leader(&self, _group: &str, policy: Option<&str>) -> Result<GroupElection> {
+        let candidates = vec![("m1".into(), "is down".into())];
+        Ok(GroupElection { policy: policy.unwrap_or("seer").into(), before: None, leader: "m3".into(), candidates })
+    }
+}
+
+/// Its first member is lost, and its leader is not the quickest.
+fn shop() -> GroupInfo {
+    let member = |name: &str, role, micros: Option<u64>| MemberInfo {
+        name: name.into(),
+        role,
+        problem: None,
+        stored: 9,
+        applied: 7,
+        lag: 2,
+        latency: micros.map(Duration::from_micros),
+        uptime: Duration::from_secs(5),
+        crashes: 1,
+    };
+    GroupInfo {
+        site: SiteId(9),
+        name: "shop".into(),
+        problem: None,
+        leader: Some("m2".into()),
+        leader_since: Some(86_400_000_000),
+        elections: 2,
+        epoch: 1,
+        committed: 9,
+        quorum: "cabinet".into(),
+        commit_quorum: 2,
+        seal_quorum: 3,
+        election: "seer".into(),
+        in_doubt: 0,
+        members: vec![
+            member("m1", Role::Down, Some(1)),
+            member("m2", Role::Leader, Some(900)),
+            member("m3", Role::Follower, None),
+            member("m4", Role::Follower, Some(500)),
+        ],
+    }
+}
+
+#[tokio::test]
+async fn the_only_group_needs_no_name() {
+    let (front, _fake) = open(Limits::default(), Arc::new(Grouped(vec![shop()]))).await;
+    let (_, status) = ask(&front, "GET", "/status", &[], "").await;
+    let shown = ["tables", "current_master", "master_is_original", "replicas"].map(|field| &status[field]);
+    assert_eq!(json!(shown), json!([1, "m2", false, ["m1", "m3", "m4"]]));
+    assert_eq!(status["groups"][0]["leader_since"], "1970-01-02T00:00:00+00:00");
+
+    for (body, quorum) in [("{}", json!(["m4", "m2"])), (r#"{"operation":"read"}"#, json!(["m2"]))] {
+        let (_, answer) = ask(&front, "POST", "/select-quorum", &[JSON], body).await;
+        assert_eq!((&answer["quorum"], &answer["candidates"][2]["latency_us"]), (&quorum, &Value::Null), "{answer}");
+    }
+    let elected = json!({
+        "group": "shop", "policy": "bully", "before": null, "leader": "m3", "candidates": [{ "member": "m1", "score": "is down" }],
+    });
+    assert_eq!(ask(&front, "POST", "/elect-leader", &[JSON], r#"{"policy":"bully"}"#).await, (200, elected));
+
+    let member = json!({ "member": "m4", "groups": [{
+        "group": "shop", "name": "m4", "role": "follower", "lag": 2, "latency_us": 500, "uptime_s": 5, "crashes": 1, "problem": null,
+    }] });
+    assert_eq!(ask(&front, "GET", "/metrics/m4", &[], "").await, (200, member));
+    let (code, unknown) = ask(&front, "GET", "/metrics/m5", &[], "").await;
+    assert!(code == 404 && unknown["hint"].to_string().contains("m1, m2, m3, m4"), "{unknown}");
+}
+
+#[tokio::test]
+async fn one_of_several_groups_does_not_answer() {
+    let problem = Some("its driver does not answer".into());
+    let silent = GroupInfo { name: "a \"b\"".into(), problem, leader: None, members: vec![], ..shop() };
+    let (front, _fake) = open(Limits::default(), Arc::new(Grouped(vec![shop(), silent]))).await;
+    for (path, body, code) in [
+        ("/select-quorum", "{}", 400),
+        ("/select-quorum", r#"{"group":"shop"}"#, 200),
+        ("/select-quorum", r#"{"group":"shop","operation":"erase"}"#, 422),
+        ("/select-quorum", r#"{"group":"a \"b\""}"#, 503),
+        ("/select-quorum", r#"{"group":"none"}"#, 404),
+        ("/elect-leader", "{}", 400),
+        ("/elect-leader", r#"{"group":"shop"}"#, 200),
+        ("/elect-leader", r#"{"group":"none"}"#, 404),
+    ] {
+        let (answered, answer) = ask(&front, "POST", path, &[JSON], body).await;
+        assert_eq!(answered, code, "{path} {body}: {answer}");
+    }
+    assert_eq!(ask(&front, "POST", "/select-quorum", &["Host: evil.example"], "").await.0, 401);
+
+    let (_, text) = request(front.http_addr(), "GET", "/metrics", &[], "").await;
+    for line in [
+        r#"atoll_group_up{group="shop"} 1"#,
+        r#"atoll_group_up{group="a \"b\""} 0"#,
+        r#"atoll_group_spare_members{group="shop"} 1"#,
+        "# TYPE atoll_group_elections_total counter",
+        r#"atoll_member_up{group="shop",member="m1"} 0"#,
+        r#"atoll_member_leads{group="shop",member="m2"} 1"#,
+        r#"atoll_member_latency_seconds{group="shop",member="m4"} 0.0005"#,
+    ] {
+        assert!(text.lines().any(|known| known == line), "no {line} in\n{text}");
+    }
+    for unknown in [r#"elections_total{group="a"#, r#"latency_seconds{group="shop",member="m3"}"#] {
+        assert!(!text.contains(unknown), "{unknown} in\n{text}");
+    }
+}
