@@ -14,6 +14,35 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} hears nothing of node {{ $labels.node }}"
           description: "Start the node again, or remove it: docs/cluster.md says how. Until then, its fragments have a copy less."
+      - alert: AtollGroupDown
+        expr: max by (group) (atoll_group_up) == 0
+        for: 30s
+        annotations:
+          summary: "replica group {{ $labels.group }} takes no commits"
+          description: "SELECT problem FROM atoll.groups says why. Start the members that atoll.group_members shows as down, with their data: it goes on by itself when a quorum is back."
+      - alert: AtollMemberDown
+        expr: max by (group, member) (atoll_member_up) == 0
+        for: 1m
+        annotations:
+          summary: "member {{ $labels.member }} of replica group {{ $labels.group }} is down"
+          description: "SELECT problem FROM atoll.group_members says why. Start it again, and it catches up; or replace it: ALTER SITE {{ $labels.group }} OPTIONS (SET members '…')."
+      - alert: AtollGroupAtRisk
+        expr: max by (group) (atoll_group_spare_members) == 0
+        for: 5m
+        annotations:
+          summary: "replica group {{ $labels.group }} stops if one more member is lost"
+          description: "Stop none of its members now. Bring back or replace those that atoll.group_members shows neither as leader nor as follower."
+      - alert: AtollMemberBehind
+        expr: max by (group, member) (atoll_member_lag_batches and atoll_member_up == 1) > 1000
+        for: 5m
+        annotations:
+          summary: "member {{ $labels.member }} of replica group {{ $labels.group }} does not keep up"
+          description: "Look at its disk, its load and the network to it, or replace it. When it lags by more than the group's max_log, it is built anew."
+      - alert: AtollLeaderUnsteady
+        expr: max by (group) (increase(atoll_group_elections_total[10m])) > 3
+        annotations:
+          summary: "replica group {{ $labels.group }} keeps changing its leader"
+          description: "SELECT member, crashes, problem FROM atoll.group_members shows who fails. If members are slow and not lost, raise the group's option patience."
       - alert: AtollRefusesWrites
         expr: atoll_storage_refuses_writes == 1
         annotations:

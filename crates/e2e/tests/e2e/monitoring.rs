@@ -67,7 +67,10 @@ fn every_panel_and_alert_has_an_answer() -> Outcome {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     run(&mut client, "CREATE TABLE posts (id int PRIMARY KEY, n int DEFAULT 0) WITH (cache_ttl = '1 min')");
-    run(&mut client, "CREATE TABLE seen (id int NOT NULL)");
+    for member in ["m1", "m2", "m3"] {
+        run(&mut client, &format!("CREATE SITE {member} ENGINE embedded"));
+    }
+    run(&mut client, "CREATE TABLE seen (id int NOT NULL) WITH (sites = 'm1, m2, m3', replication = 'quorum')");
     run(&mut client, "CREATE ENDPOINT POST '/posts' AS INSERT INTO posts (id) VALUES (:id)");
     run(&mut client, "CREATE ENDPOINT GET '/posts/{id}' AS SELECT n FROM posts WHERE id = :id");
     run(&mut client, "CREATE TOPIC events (n int)");
