@@ -15,6 +15,7 @@ mod demo;
 mod differential;
 mod documents;
 mod examples;
+mod failover_example;
 mod faults;
 mod flights;
 mod hostile;

@@ -1,0 +1,137 @@
+//! `examples/failover`, used as its README says: the lines that it prints are run as they stand, `kill -9` of the primary among them.
+
+use atoll_e2e::http::request;
+use atoll_e2e::repository;
+use atoll_e2e::server::{atoll_command, free_port};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::{Value, json};
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
+
+/// What the script may take; then it is ended, and ends its servers.
+const SECONDS: &str = "180";
+
+/// The script, while it runs.
+struct Example {
+    script: Child,
+    http: SocketAddr,
+    /// What it has printed.
+    lines: Vec<String>,
+}
+
+fn script(port: u16, within: &Path) -> Outcome<Command> {
+    let mut command = Command::new("timeout");
+    command.args(["--kill-after=30", SECONDS]).arg(repository().join("examples/failover/run"));
+    command.env("ATOLL", atoll_command()?.get_program()).env("HTTP_PORT", port.to_string());
+    command.env("TMPDIR", within).current_dir(within).stdin(Stdio::null());
+    Ok(command)
+}
+
+impl Example {
+    fn start(within: &Path) -> Outcome<Example> {
+        // The servers' user passes through.
+        fs::set_permissions(within, fs::Permissions::from_mode(0o711))?;
+        let http = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()?));
+        let mut script = script(http.port(), within)?.stdout(Stdio::piped()).spawn()?;
+        let output = script.stdout.take().ok_or("no output")?;
+        let mut example = Example { script, http, lines: vec![] };
+        for line in BufReader::new(output).lines() {
+            example.lines.push(line?);
+            if example.lines.last().is_some_and(|line| line.contains("Ctrl-C")) {
+                return Ok(example);
+            }
+        }
+        Err(format!("it has ended:\n{}", example.lines.join("\n")).into())
+    }
+
+    /// Runs the line that has these words in it: what that answers.
+    fn run(&self, words: &str) -> Outcome<Value> {
+        let line = self.lines.iter().find(|line| line.contains(words)).ok_or(format!("no line with {words}"))?;
+        let output = Command::new("bash").args(["-c", line]).env("no_proxy", "localhost").output()?;
+        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(serde_json::from_slice(&output.stdout).unwrap_or_default())
+    }
+
+    fn post(&self, path: &str, body: &Value) -> Outcome<(u16, Value)> {
+        let head = [&format!("POST {path}"), "Content-Type: application/json"];
+        let answer = request(self.http, &head, body.to_string().as_bytes())?;
+        Ok((answer.status, serde_json::from_slice(&answer.body)?))
+    }
+}
+
+impl Drop for Example {
+    fn drop(&mut self) {
+        if let Ok(id) = self.script.id().try_into() {
+            let _ = kill(Pid::from_raw(id), Signal::SIGTERM);
+        }
+        let _ = self.script.wait();
+    }
+}
+
+#[test]
+fn writes_go_on_when_the_primary_is_killed() -> Outcome {
+    let directory = tempfile::tempdir()?;
+    let example = Example::start(directory.path())?;
+    let status = example.run("/status")?;
+    let shown = json!([status["current_master"], status["master_is_original"], status["replicas"]]);
+    assert_eq!(shown, json!(["m1", true, ["m2", "m3", "m4"]]), "{status}");
+    let alice = example.run("Alice")?;
+    assert_eq!((&alice["rows_affected"], &alice["executed_on"]), (&json!(1), &json!(["m1"])), "{alice}");
+
+    let quoted = r#"INSERT INTO users (name, email) VALUES ("Eve", "eve@example.com")"#;
+    let (code, refusal) = example.post("/query", &json!({ "query": quoted }))?;
+    assert_eq!((code, &refusal["sqlstate"]), (400, &json!("42703")), "{refusal}");
+    assert_eq!(refusal["hint"], "Double quotes name a column. A text stands in single quotes: 'Eve'.");
+
+    example.run("kill -9")?;
+    let bob = example.run("Bob")?;
+    let status = example.run("/status")?;
+    let leader = &status["current_master"];
+    assert!(leader.is_string() && leader != "m1" && status["master_is_original"] == false, "{status}");
+    assert_eq!(bob["executed_on"], json!([leader]), "{bob}");
+    assert!(status["groups"][0]["leader_since"].is_string(), "{status}");
+    let drawn = example.run("/timestamp")?;
+    let stamps = [&alice["timestamp"], &bob["timestamp"], &drawn["timestamps"][0]].map(Value::as_u64);
+    assert!(stamps[0].is_some() && stamps.is_sorted_by(|a, b| a < b), "{stamps:?}");
+
+    let users = example.run("SELECT * FROM users")?;
+    assert_eq!(json!([users["data"][0]["name"], users["data"][1]["name"]]), json!(["Alice", "Bob"]), "{users}");
+    assert!(users["data"][1]["created_at"].is_string() && users["timestamp"].is_null(), "{users}");
+
+    let quorum = example.run("/select-quorum")?;
+    let chosen = quorum["quorum"].as_array().ok_or(quorum.to_string())?;
+    assert!(quorum["quorum_size"] == 2 && chosen.len() == 2 && !chosen.contains(&json!("m1")), "{quorum}");
+    assert_eq!(example.post("/select-quorum", &json!({ "operation": "read" }))?.1["quorum"], json!([leader]));
+    let lost = example.run("/metrics/m1")?;
+    assert_eq!(lost["groups"][0]["role"], "down", "{lost}");
+    let series = String::from_utf8(request(example.http, &["GET /metrics"], &[])?.body)?;
+    assert!(series.contains("atoll_member_up{group=\"shop\",member=\"m1\"} 0\n"), "{series}");
+
+    let elected = example.run("/elect-leader")?;
+    assert!(elected["policy"] == "seer" && elected["leader"] != "m1", "{elected}");
+    let (code, elected) = example.post("/elect-leader", &json!({ "group": "shop", "policy": "bully" }))?;
+    assert_eq!((code, &elected["leader"]), (200, &json!("m4")), "{elected}");
+    assert_eq!(example.run("Bob")?["executed_on"], json!(["m4"]));
+
+    let http = example.http;
+    drop(example);
+    assert!(TcpStream::connect(http).is_err(), "Atoll has ended");
+    assert_eq!(fs::read_dir(directory.path())?.count(), 0, "all files are removed");
+    Ok(())
+}
+
+#[test]
+fn a_port_that_is_in_use_is_refused_at_once() -> Outcome {
+    let (taken, directory) = (TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, tempfile::tempdir()?);
+    let output = script(taken.local_addr()?.port(), directory.path())?.output()?;
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(1) && text.contains("set HTTP_PORT to another one"), "{text}");
+    Ok(())
+}
