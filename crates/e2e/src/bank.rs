@@ -86,6 +86,8 @@ pub struct Teller {
     number: i64,
     rng: Rng,
     next: i64,
+    /// What its transactions begin with.
+    begin: &'static str,
     /// Transfers whose COMMIT was acknowledged.
     acknowledged: BTreeSet<i64>,
     /// Transfers whose COMMIT was sent and not answered: they may be there, wholly, or not.
@@ -102,10 +104,16 @@ impl Teller {
             number,
             rng,
             next: number * STRIDE,
+            begin: "BEGIN",
             acknowledged: BTreeSet::new(),
             in_doubt: BTreeSet::new(),
             refused: 0,
         }
+    }
+
+    /// One whose transfers are serializable.
+    pub fn serializable(self) -> Self {
+        Teller { begin: "BEGIN ISOLATION LEVEL SERIALIZABLE", ..self }
     }
 
     /// How many of its transfers were acknowledged.
@@ -139,13 +147,17 @@ impl Teller {
         Ok(())
     }
 
-    fn transfer(&mut self, client: &mut Client) -> Result<(), Error> {
+    /// One transfer.
+    ///
+    /// # Errors
+    /// Whatever the server says; the transaction may still be open.
+    pub fn transfer(&mut self, client: &mut Client) -> Result<(), Error> {
         let id = self.next;
         self.next += 1;
         let (source, target) = (self.rng.between(0, ACCOUNTS - 1), self.rng.between(0, ACCOUNTS - 1));
         let amount = self.rng.between(1, 50);
         let text = |n: i64| n.to_string();
-        client.query("BEGIN")?;
+        client.query(self.begin)?;
         let debit = "UPDATE accounts SET balance = balance - $2 WHERE id = $1";
         let credit = "UPDATE accounts SET balance = balance + $2 WHERE id = $1";
         client.execute(debit, &[Some(&text(source)), Some(&text(amount))])?;

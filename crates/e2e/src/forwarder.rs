@@ -1,9 +1,11 @@
 //! An address that leads to one server, then to another, as the address of a database with a standby does; and that breaks where a test wants it to.
 
+use crate::rng::Rng;
 use crate::server::loopback;
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 /// It ends with the test's process: whoever uses it comes back until it ends itself.
 #[derive(Clone, Debug)]
@@ -18,6 +20,9 @@ struct Way {
     target: Option<SocketAddr>,
     /// What the server does not live to hear.
     last: Option<&'static str>,
+    /// What ends the one connection that says it next, and whether the server hears it.
+    fatal: Option<(&'static str, bool)>,
+    is_silent: bool,
     open: Vec<TcpStream>,
 }
 
@@ -28,7 +33,7 @@ impl Forwarder {
     /// When no port is free.
     pub fn to(target: SocketAddr) -> io::Result<Forwarder> {
         let listener = TcpListener::bind(loopback(0))?;
-        let way = Way { target: Some(target), last: None, open: vec![] };
+        let way = Way { target: Some(target), last: None, fatal: None, is_silent: false, open: vec![] };
         let forwarder = Forwarder { address: listener.local_addr()?, way: Arc::new(Mutex::new(way)) };
         let this = forwarder.clone();
         std::thread::spawn(move || {
@@ -55,6 +60,35 @@ impl Forwarder {
         self.way().last = Some(last);
     }
 
+    /// Leads nowhere from now on. Connections that are open end.
+    pub fn break_now(&self) {
+        self.way().turn(None);
+    }
+
+    /// Holds back all that is said, and that a connection has ended, as a network does that is cut; or delivers it, late.
+    pub fn silence(&self, is_silent: bool) {
+        self.way().is_silent = is_silent;
+    }
+
+    /// Ends the one connection that says this next, with no answer. `is_heard`: whether the server gets it.
+    pub fn end_one_at(&self, words: &'static str, is_heard: bool) {
+        self.way().fatal = Some((words, is_heard));
+    }
+
+    /// Ends one of the open connections, whatever it is doing.
+    pub fn end_any(&self, rng: &mut Rng) {
+        let way = self.way();
+        if !way.open.is_empty() {
+            // One that has ended already needs no end.
+            let _ = rng.pick(&way.open).shutdown(Shutdown::Both);
+        }
+    }
+
+    /// Ends no more connections for what they say.
+    pub fn spare(&self) {
+        self.way().fatal = None;
+    }
+
     /// Whether it leads nowhere.
     pub fn is_broken(&self) -> bool {
         self.way().target.is_none()
@@ -69,16 +103,24 @@ impl Forwarder {
         let mut way = self.way();
         let Some(target) = way.target else { return Ok(()) };
         let server = TcpStream::connect(target)?;
+        way.open.retain(|stream| stream.peer_addr().is_ok());
         for (from, to, asks) in [(&client, &server, true), (&server, &client, false)] {
             from.set_nodelay(true)?;
             way.open.push(from.try_clone()?);
             let (this, from, to) = (self.clone(), from.try_clone()?, to.try_clone()?);
             std::thread::spawn(move || {
                 let _ = this.carry(&from, &to, asks);
+                this.await_sound();
                 let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
             });
         }
         Ok(())
+    }
+
+    fn await_sound(&self) {
+        while self.way().is_silent {
+            std::thread::sleep(Duration::from_millis(5));
+        }
     }
 
     /// Carries one direction of a connection until that ends.
@@ -90,13 +132,20 @@ impl Forwarder {
                 0 => return Ok(()),
                 length => &chunk[..length],
             };
+            self.await_sound();
+            let says = |words: &str| asks && said.windows(words.len()).any(|part| part == words.as_bytes());
             let mut way = self.way();
-            if asks && way.last.is_some_and(|last| said.windows(last.len()).any(|part| part == last.as_bytes())) {
+            if way.last.is_some_and(says) {
                 way.turn(None);
                 return Ok(());
             }
+            let fatal = way.fatal.take_if(|(words, _)| says(words));
             drop(way);
-            to.write_all(said)?;
+            match fatal {
+                None => to.write_all(said)?,
+                Some((_, true)) => return to.write_all(said),
+                Some((_, false)) => return Ok(()),
+            }
         }
     }
 }

@@ -32,11 +32,13 @@ pub enum Layout {
     MariaDbSites,
     /// As `Colocated`, at a PostgreSQL server, a MariaDB server and an embedded site.
     Engines,
+    /// As `Colocated`, at three replica groups of embedded members.
+    Groups,
 }
 
 impl Layout {
     /// All of them.
-    pub const ALL: [Layout; 12] = [
+    pub const ALL: [Layout; 13] = [
         Layout::PostgreSql,
         Layout::OneSite,
         Layout::Hash,
@@ -49,6 +51,7 @@ impl Layout {
         Layout::PostgreSqlSites,
         Layout::MariaDbSites,
         Layout::Engines,
+        Layout::Groups,
     ];
 
     /// Its name in scripts and reports.
@@ -66,6 +69,7 @@ impl Layout {
             Layout::PostgreSqlSites => "postgres-sites",
             Layout::MariaDbSites => "mariadb-sites",
             Layout::Engines => "engines",
+            Layout::Groups => "groups",
         }
     }
 
@@ -96,9 +100,11 @@ impl Layout {
                 format!("CREATE SITE s{n} ENGINE {engine} OPTIONS (url '{url}')")
             }
             None if self == Layout::OtherNode => format!("CREATE SITE s{n} ENGINE embedded OPTIONS (node '2')"),
+            None if self == Layout::Groups => format!("CREATE SITE s{n} ENGINE quorum OPTIONS (members 'm1, m2, m3')"),
             None => format!("CREATE SITE s{n} ENGINE embedded"),
         };
-        (1..=3).map(site).collect()
+        let members = (1..=3).filter(|_| self == Layout::Groups).map(|n| format!("CREATE SITE m{n} ENGINE embedded"));
+        members.chain((1..=3).map(site)).collect()
     }
 
     /// The statements to run for one of a script.

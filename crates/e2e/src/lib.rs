@@ -13,7 +13,9 @@ pub mod disk;
 pub mod forwarder;
 pub mod http;
 pub mod layout;
+pub mod linearizable;
 pub mod mariadb;
+pub mod members;
 pub mod network;
 pub mod objects;
 pub mod pgbouncer;
@@ -24,6 +26,7 @@ pub mod server;
 pub mod slt;
 pub mod standby;
 pub mod wire;
+pub mod workload;
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -149,17 +149,26 @@ impl MariaDb {
     pub fn fresh_database(&mut self) -> io::Result<String> {
         let name = format!("test{}", self.databases);
         self.databases += 1;
-        let made = Command::new(&self.programs.client)
+        self.query("app", &format!("CREATE DATABASE {name}"))?;
+        Ok(self.url(&name))
+    }
+
+    /// Runs a statement in a database: its rows, values separated by commas.
+    ///
+    /// # Errors
+    /// When MariaDB's client is not installed, or the server refuses.
+    pub fn query(&self, database: &str, sql: &str) -> io::Result<Vec<String>> {
+        let output = Command::new(&self.programs.client)
             // Without encryption, MySQL's client has to ask for the key by which a password is hidden.
-            .args(["--no-defaults", "--loose-get-server-public-key", "--host=127.0.0.1", "--user", USER, "--execute"])
-            .arg(format!("CREATE DATABASE {name}"))
+            .args(["--no-defaults", "--loose-get-server-public-key", "--host=127.0.0.1", "--user", USER])
+            .args(["--batch", "--skip-column-names", "--database", database, "--execute", sql])
             .arg(format!("--port={}", self.address.port()))
             .arg(format!("--password={PASSWORD}"))
             .output()?;
-        if made.status.success() {
-            Ok(self.url(&name))
+        if output.status.success() {
+            Ok(String::from_utf8_lossy(&output.stdout).lines().map(|row| row.replace('\t', ",")).collect())
         } else {
-            Err(io::Error::other(String::from_utf8_lossy(&made.stderr).into_owned()))
+            Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned()))
         }
     }
 

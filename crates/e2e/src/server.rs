@@ -147,10 +147,18 @@ impl PostgreSql {
     /// # Panics
     /// When PostgreSQL is not installed or does not start: no test can go on without it.
     pub fn start() -> Self {
-        Self::try_start().unwrap_or_else(|e| panic!("a private PostgreSQL: {e}"))
+        Self::start_with(&[])
     }
 
-    fn try_start() -> io::Result<Self> {
+    /// The same with these settings.
+    ///
+    /// # Panics
+    /// As [`PostgreSql::start`].
+    pub fn start_with(settings: &[&str]) -> Self {
+        Self::try_start(settings).unwrap_or_else(|e| panic!("a private PostgreSQL: {e}"))
+    }
+
+    fn try_start(settings: &[&str]) -> io::Result<Self> {
         let programs = postgres_programs().ok_or_else(|| {
             io::Error::other("no PostgreSQL found; scripts/test installs it, or set ATOLL_TEST_PG_BIN")
         })?;
@@ -167,7 +175,7 @@ impl PostgreSql {
             address: loopback(0),
             database: "postgres".to_string(),
             databases: AtomicU32::new(0),
-            settings: vec![],
+            settings: settings.iter().map(|setting| (*setting).to_owned()).collect(),
         };
         let init = server
             .command("initdb")

@@ -88,6 +88,7 @@ pub struct Client {
     status: u8,
     key: Option<(i32, i32)>,
     address: SocketAddr,
+    advice: String,
 }
 
 impl Client {
@@ -96,8 +97,15 @@ impl Client {
         let stream = TcpStream::connect_timeout(&address, Duration::from_secs(10))?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(Duration::from_secs(120)))?;
-        let mut client =
-            Client { stream, input: BytesMut::new(), output: BytesMut::new(), status: b'?', key: None, address };
+        let mut client = Client {
+            stream,
+            input: BytesMut::new(),
+            output: BytesMut::new(),
+            status: b'?',
+            key: None,
+            address,
+            advice: String::new(),
+        };
         let parameters = [("user", user), ("database", database), ("client_encoding", "UTF8")];
         frontend::startup_message(parameters, &mut client.output)?;
         client.flush()?;
@@ -113,6 +121,11 @@ impl Client {
     /// What the server last said of the transaction: `I` none, `T` in one, `E` in a failed one.
     pub fn transaction_status(&self) -> char {
         char::from(self.status)
+    }
+
+    /// The detail and the hint of the last refusal.
+    pub fn advice(&self) -> &str {
+        &self.advice
     }
 
     /// Runs one statement (with the simple protocol, more; the last answer is returned).
@@ -166,7 +179,7 @@ impl Client {
             match self.receive()? {
                 backend::Message::CopyInResponse(_) => break,
                 backend::Message::ErrorResponse(body) => {
-                    let error = refusal(&body)?;
+                    let error = self.refusal(&body)?;
                     self.until_ready()?;
                     return Err(error);
                 }
@@ -190,7 +203,7 @@ impl Client {
         loop {
             match self.receive()? {
                 backend::Message::CopyData(body) => data.extend_from_slice(body.data()),
-                backend::Message::ErrorResponse(body) => error = Some(refusal(&body)?),
+                backend::Message::ErrorResponse(body) => error = Some(self.refusal(&body)?),
                 backend::Message::ReadyForQuery(body) => {
                     self.status = body.status();
                     return error.map_or(Ok(data), Err);
@@ -265,7 +278,7 @@ impl Client {
                 }
                 backend::Message::CommandComplete(body) => reply.tag = body.tag()?.to_string(),
                 backend::Message::BackendKeyData(body) => self.key = Some((body.process_id(), body.secret_key())),
-                backend::Message::ErrorResponse(body) => error = Some(refusal(&body)?),
+                backend::Message::ErrorResponse(body) => error = Some(self.refusal(&body)?),
                 // Not what this call is for: end the copy, so that the server can say so.
                 backend::Message::CopyInResponse(_) => {
                     frontend::copy_fail("not expected", &mut self.output)?;
@@ -279,18 +292,20 @@ impl Client {
             }
         }
     }
-}
 
-fn refusal(body: &backend::ErrorResponseBody) -> io::Result<Error> {
-    let (mut sqlstate, mut message) = (String::new(), String::new());
-    let mut fields = body.fields();
-    while let Some(field) = fields.next()? {
-        let value = || String::from_utf8_lossy(field.value_bytes()).into_owned();
-        match field.type_() {
-            b'C' => sqlstate = value(),
-            b'M' => message = value(),
-            _ => {}
+    fn refusal(&mut self, body: &backend::ErrorResponseBody) -> io::Result<Error> {
+        let (mut sqlstate, mut message) = (String::new(), String::new());
+        self.advice.clear();
+        let mut fields = body.fields();
+        while let Some(field) = fields.next()? {
+            let value = || String::from_utf8_lossy(field.value_bytes()).into_owned();
+            match field.type_() {
+                b'C' => sqlstate = value(),
+                b'M' => message = value(),
+                b'D' | b'H' => self.advice += &(value() + "\n"),
+                _ => {}
+            }
         }
+        Ok(Error::Sql { sqlstate, message })
     }
-    Ok(Error::Sql { sqlstate, message })
 }

@@ -25,6 +25,7 @@ mod load;
 mod monitoring;
 mod privileges;
 mod pushdown;
+mod quorum;
 mod redis;
 mod releases;
 mod site_deadlocks;

@@ -143,6 +143,11 @@ fn replicated_at_three_sites() {
 }
 
 #[test]
+fn three_replica_groups() {
+    on_atoll(Layout::Groups, Protocol::Simple);
+}
+
+#[test]
 fn three_nodes() {
     on_fresh(Layout::Nodes, Protocol::Simple, || Cluster::start(3), Vec::new);
 }
