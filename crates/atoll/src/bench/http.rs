@@ -7,14 +7,10 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::http::request::Builder;
 use hyper_util::rt::TokioIo;
 
-use super::BenchError;
+use super::{BenchError, wrong};
 
 /// The connection.
 pub struct Http(SendRequest<Full<Bytes>>);
-
-fn wrong(error: impl ToString) -> BenchError {
-    BenchError::Wrong(error.to_string())
-}
 
 impl Http {
     pub async fn connect(port: u16) -> Result<Http, BenchError> {

@@ -12,6 +12,7 @@ mod http;
 mod kafka;
 mod nodes;
 mod pgbench;
+mod quorum;
 mod report;
 mod servers;
 mod sites;
@@ -53,6 +54,9 @@ pub struct BenchArgs {
     /// The directory of PostgreSQL's programs [default: the newest below /usr/lib/postgresql, 15 before others]
     #[arg(long, value_name = "DIR")]
     pg_bin: Option<PathBuf>,
+    /// The program etcd; without one, `quorum` has no figures of it
+    #[arg(long, default_value = "etcd", value_name = "PROGRAM")]
+    etcd: PathBuf,
 }
 
 /// A benchmark.
@@ -80,6 +84,8 @@ enum What {
     Sites,
     /// Point reads through the nodes of a cluster, beside a database by itself
     Nodes,
+    /// Replica groups: writes beside etcd, the time without service after a crash, Cabinet beside majority
+    Quorum,
 }
 
 /// Why there are no figures.
@@ -105,6 +111,10 @@ pub enum BenchError {
     /// A server did something else than it was asked for.
     #[error("{0}")]
     Wrong(String),
+}
+
+fn wrong(error: impl ToString) -> BenchError {
+    BenchError::Wrong(error.to_string())
 }
 
 /// Runs the benchmarks.
@@ -160,6 +170,7 @@ async fn measure(args: &BenchArgs) -> Result<bool, BenchError> {
             What::Watching => watching::run(&pgbench).await.map(|table| vec![table]),
             What::Sites => sites::run(&pgbench, args.copy_scale).await,
             What::Nodes => nodes::run(&atoll, &pgbench).await.map(Vec::from),
+            What::Quorum => quorum::run(&pgbench, &args.etcd).await,
             _ => tpch::run(both, args.tpch_scale, args.rounds).await.map(|table| vec![table]),
         };
         match tables {

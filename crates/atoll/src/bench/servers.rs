@@ -28,8 +28,39 @@ pub struct Server {
     pub port: u16,
     /// The same for HTTP; 0: there is none.
     pub http_port: u16,
-    child: Option<Child>,
-    _data: Option<TempDir>,
+    /// If it was started here.
+    pub process: Option<Process>,
+}
+
+/// A server's process, with its directory.
+pub struct Process {
+    command: Command,
+    child: Child,
+    /// What has it end in order.
+    signal: &'static str,
+    _data: TempDir,
+}
+
+impl Process {
+    /// Starts one.
+    pub fn start(mut command: Command, signal: &'static str, data: TempDir) -> io::Result<Self> {
+        let child = command.stdin(Stdio::null()).spawn()?;
+        Ok(Self { command, child, signal, _data: data })
+    }
+
+    /// SIGKILL.
+    pub fn kill(&mut self) -> io::Result<()> {
+        self.child.kill()?;
+        self.child.wait().map(drop)
+    }
+
+    /// Starts it again, if it has ended.
+    pub fn revive(&mut self) -> io::Result<()> {
+        if self.child.try_wait()?.is_some() {
+            self.child = self.command.spawn()?;
+        }
+        Ok(())
+    }
 }
 
 /// Why a server could not be had.
@@ -75,15 +106,14 @@ impl Server {
     pub async fn atoll_with(flags: &[&str]) -> Result<Self, ServerError> {
         let data = tempfile::Builder::new().prefix("atoll-bench-").tempdir()?;
         let (port, http_port) = (free_port()?, free_port()?);
-        let child = Command::new(std::env::current_exe()?)
+        let mut command = Command::new(std::env::current_exe()?);
+        command
             .arg("serve")
             .args(["--data".as_ref(), data.path().join("data").as_os_str()])
             .args(["--sql-addr", &format!("127.0.0.1:{port}"), "--http-addr", &format!("127.0.0.1:{http_port}")])
             .args(["--log-level", "warn"])
-            .args(flags)
-            .stdin(Stdio::null())
-            .spawn()?;
-        let mut server = Self::ready("Atoll", port, child, data, "atoll").await?;
+            .args(flags);
+        let mut server = Self::ready("Atoll", port, command, data, "atoll").await?;
         server.http_port = http_port;
         Ok(server)
     }
@@ -112,32 +142,31 @@ impl Server {
         }
         let port = free_port()?;
         let log = std::fs::File::create(data.path().join("log"))?;
-        let child = as_user("postgres")
+        let mut command = as_user("postgres");
+        command
             .args(["-D".as_ref(), cluster.as_os_str(), "-k".as_ref(), data.path().as_os_str()])
             .args(["-p", &port.to_string(), "-c", "listen_addresses=127.0.0.1"])
             .args(settings.iter().flat_map(|setting| ["-c", setting]))
-            .stdin(Stdio::null())
             .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()?;
-        Self::ready("PostgreSQL", port, child, data, "postgres").await
+            .stderr(log);
+        Self::ready("PostgreSQL", port, command, data, "postgres").await
     }
 
     /// One that somebody else has started, and stops.
     pub fn running(name: &'static str, target: Target, port: u16) -> Self {
-        Self { name, target, port, http_port: 0, child: None, _data: None }
+        Self { name, target, port, http_port: 0, process: None }
     }
 
     async fn ready(
         name: &'static str,
         port: u16,
-        child: Child,
+        command: Command,
         data: TempDir,
         database: &str,
     ) -> Result<Self, ServerError> {
         let target = Target::parse(&format!("postgres://atoll@127.0.0.1:{port}/{database}"))?;
-        // From here on, dropping it stops the process.
-        let server = Self { name, target, port, http_port: 0, child: Some(child), _data: Some(data) };
+        // SIGINT is a fast shutdown to PostgreSQL and a graceful one to Atoll.
+        let server = Self { name, target, port, http_port: 0, process: Some(Process::start(command, "-INT", data)?) };
         let began = Instant::now();
         loop {
             match server.target.connect().await {
@@ -165,7 +194,7 @@ impl Server {
 
     /// Its process, if it was started here.
     pub fn process(&self) -> Option<u32> {
-        self.child.as_ref().map(Child::id)
+        self.process.as_ref().map(|process| process.child.id())
     }
 
     /// The memory that its processes hold, in bytes, as far as `/proc` tells.
@@ -177,13 +206,14 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for Process {
     fn drop(&mut self) {
-        let Some(mut child) = self.child.take() else {
+        let child = &mut self.child;
+        // The number of one that has ended may be another's by now.
+        if !matches!(child.try_wait(), Ok(None)) {
             return;
-        };
-        // SIGINT is a fast shutdown to PostgreSQL and a graceful one to Atoll.
-        let asked = Command::new("kill").args(["-INT", &child.id().to_string()]).status();
+        }
+        let asked = Command::new("kill").args([self.signal, &child.id().to_string()]).status();
         let began = Instant::now();
         while asked.is_ok() && began.elapsed() < STOP_TIMEOUT {
             if !matches!(child.try_wait(), Ok(None)) {
@@ -221,7 +251,7 @@ pub fn postgres_bin(given: Option<&Path>) -> Result<PathBuf, ServerError> {
 }
 
 /// For root: the user that PostgreSQL runs as, made the owner of `directory`.
-fn postgres_user(directory: &Path) -> Result<Option<(u32, u32)>, ServerError> {
+pub fn postgres_user(directory: &Path) -> Result<Option<(u32, u32)>, ServerError> {
     use std::os::unix::fs::{MetadataExt, chown};
     if std::fs::metadata("/proc/self").map(|m| m.uid()).unwrap_or(1) != 0 {
         return Ok(None);
