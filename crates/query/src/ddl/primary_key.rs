@@ -96,7 +96,6 @@ impl Binder<'_> {
             sites,
             fragments,
             replicas: table.fragments.first().map_or(1, |f| u32::try_from(f.replicas.len()).unwrap_or(1)),
-            group: Default::default(),
             replication: table.replication,
             group: Default::default(),
             read_balance: table.read_balance,
