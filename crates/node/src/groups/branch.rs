@@ -197,7 +197,9 @@ impl Branch for GroupBranch {
         let held: Vec<Vec<Value>> = held.map(|(key, _)| key.clone()).collect();
         let mut record = self.record.lock();
         held.iter().for_each(|key| record.footprint.add(&at.table, None, key, mode));
-        record.locks.push(Lock::Rows(at.fragment, held, mode));
+        if !held.is_empty() {
+            record.locks.push(Lock::Rows(at.fragment, held, mode));
+        }
         Ok(rows)
     }
 
@@ -320,6 +322,11 @@ impl Branch for GroupBranch {
     }
 
     async fn commit(&self) -> Result<Timestamp> {
+        if !self.has_locks() && self.options.isolation != Isolation::Serializable && self.place.over.is_cancelled() {
+            // What it has read stays true of the time when it did.
+            self.rollback();
+            return Ok(self.snapshot());
+        }
         let (open, work) = self.end()?;
         if work.ops.is_empty() {
             return self.place.ask(open.commit()).await;

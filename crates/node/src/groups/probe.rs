@@ -23,7 +23,7 @@ pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
     loop {
         let sent = Instant::now();
         let answered = tokio::select! {
-            answered = member.store.probe() => answered,
+            answered = member.store.probe(driver.epoch) => answered,
             () = given_up(&driver, &member, sent) => Err(silent(sent.elapsed())),
         };
         if let Err(error) = answered {

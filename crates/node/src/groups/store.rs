@@ -24,6 +24,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::cmp::Ordering;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,6 +65,16 @@ pub(super) struct Promise {
     pub(super) standing: Standing,
     pub(super) history: History,
     pub(super) trimmed: Index,
+}
+
+impl Promise {
+    fn check(&self, epoch: Epoch) -> Result<()> {
+        match self.epoch.cmp(&epoch) {
+            Ordering::Equal => Ok(()),
+            Ordering::Greater => Err(fenced()),
+            Ordering::Less => Err(damaged("it has forgotten its promise")),
+        }
+    }
 }
 
 /// How far a member's rows are.
@@ -171,11 +182,7 @@ impl Store {
     /// `CoordinatorChanged`: a later one was promised.
     async fn enter(&self, branch: &dyn Branch, epoch: Epoch) -> Result<(Row, Promise)> {
         let (row, promise) = self.lock::<Promise>(branch, Kind::Promise).await?;
-        match promise.epoch.cmp(&epoch) {
-            std::cmp::Ordering::Equal => Ok((row, promise)),
-            std::cmp::Ordering::Greater => Err(fenced()),
-            std::cmp::Ordering::Less => Err(damaged("it has forgotten its promise")),
-        }
+        promise.check(epoch).map(|()| (row, promise))
     }
 
     /// Changes the promise, and commits the branch.
@@ -248,10 +255,11 @@ impl Store {
         Ok(garbage.get(8 * ROWS - 1).map_or(trimmed, |key| number(key, 1) - 1))
     }
 
-    /// Writes, durably, to show that the member can.
-    pub(super) async fn probe(&self) -> Result<()> {
+    /// Writes, durably, to show that the member can, and still is in this epoch.
+    pub(super) async fn probe(&self, epoch: Epoch) -> Result<()> {
         let branch = self.begin().await?;
         let old = self.lock_row(&*branch, key(Kind::Probe, 0, 0)).await?.ok_or_else(lost)?;
+        self.get::<Promise>(&*branch, Kind::Promise).await?.ok_or_else(lost)?.check(epoch)?;
         self.replace(&*branch, old, &crate::coordinator::wall_clock()).await?;
         branch.commit().await.map(drop)
     }

@@ -1,6 +1,6 @@
 //! The transaction's parts at participants: opened at the first use, chosen for reading.
 
-use super::Txn;
+use super::{Route, Txn};
 use crate::sites::OpenSite;
 use atoll_model::{Error, ErrorKind, ReadBalance, RelationId, Result, SiteEngine, SiteId, Table, Value};
 use atoll_ports::cluster::FragmentRef;
@@ -107,15 +107,15 @@ impl Txn {
 
     /// The copy of a fragment to read, the same one throughout a statement.
     pub(super) fn choose(&self, table: &Table, at: usize) -> Option<SiteId> {
-        let fragment = table.fragments.get(at)?;
-        if let [only] = fragment.replicas.as_slice() {
+        let (fragment, reads) = (table.fragments.get(at)?, Route::of(table, at)?.reads);
+        if let [only] = reads {
             return Some(*only);
         }
         let mut state = self.state.lock();
         if let Some((_, site)) = state.choices.iter().find(|(f, _)| *f == fragment.id) {
             return Some(*site);
         }
-        let serving = self.node.sites.reachable(&fragment.replicas);
+        let serving = self.node.sites.reachable(reads);
         // Where the statement reads copies already, it can be joined.
         let beside = serving.iter().find(|site| state.choices.iter().any(|(_, chosen)| chosen == *site)).copied();
         // Of different copies, the same states have different numbers.
@@ -144,11 +144,14 @@ impl Txn {
         Ok(Replica { site, fragment: fragment.id, table: table.clone() })
     }
 
+    pub(super) fn route(table: &Table, at: usize) -> Result<Route<'_>> {
+        Route::of(table, at).ok_or_else(|| no_fragment(table, at))
+    }
+
     /// The copy whose locks and unique entries stand for all copies.
     pub(crate) fn first_replica(table: &Arc<Table>, at: usize) -> Result<Replica> {
-        let fragment = table.fragments.get(at).ok_or_else(|| no_fragment(table, at))?;
-        let site = fragment.replicas.first().ok_or_else(|| no_fragment(table, at))?;
-        Ok(Replica { site: *site, fragment: fragment.id, table: table.clone() })
+        let site = Self::route(table, at)?.locks.first().ok_or_else(|| no_fragment(table, at))?;
+        Self::replica(table, at, *site)
     }
 
     pub(super) fn scan_copy(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<(SiteId, BatchStream)> {
@@ -229,7 +232,7 @@ impl Txn {
         let first = Self::first_replica(table, at)?;
         let locked = self.branch_at(first.site).await?.lock(&first, keys, mode, wait).await;
         let mut locked = self.noting_loss(first.site, locked)?;
-        let replicas = &table.fragments[at].replicas;
+        let replicas = Self::route(table, at)?.locks;
         if replicas.len() > 1 {
             let mut asked = vec![self.node.participant(first.site)?];
             for site in &replicas[1..] {

@@ -263,7 +263,7 @@ struct Search<'a> {
 
 impl<'a> Search<'a> {
     fn for_children(txn: &'a Txn, parent: &Table) -> Result<Self> {
-        let sites = parent.fragments.iter().filter_map(|fragment| fragment.replicas.first());
+        let sites = (0..parent.fragments.len()).filter_map(|at| super::Route::of(parent, at)?.locks.first());
         let places = sites.map(|site| txn.node.participant(*site)).collect::<Result<BTreeSet<_>>>()?;
         Ok(Search { txn, parents: places.into_iter().collect() })
     }

@@ -17,13 +17,29 @@ impl Txn {
         let BranchOptions { isolation, read_only, read_consistency, .. } = self.options;
         let only_reads = match isolation {
             Isolation::ReadCommitted => self.reads_once.load(Ordering::Relaxed),
-            Isolation::RepeatableRead => read_only || self.reads_once.load(Ordering::Relaxed),
+            Isolation::RepeatableRead => read_only,
             Isolation::Serializable => false,
         };
         if read_consistency == ReadConsistency::Follower && !(only_reads && site.engine() == SiteEngine::Quorum) {
             return BranchOptions { read_consistency: ReadConsistency::Cluster, ..self.options };
         }
         self.options
+    }
+
+    /// A query that was to be the transaction's only statement is followed by another one, which may write, and must see what was committed since.
+    pub(super) fn leave_followers(&self) {
+        let may_follow = self.options.read_consistency == ReadConsistency::Follower
+            && self.options.isolation == Isolation::ReadCommitted;
+        if !may_follow || self.branches().is_empty() || !self.reads_once.swap(false, Ordering::Relaxed) {
+            return;
+        }
+        for (participant, branch) in self.branches() {
+            let is_group =
+                self.node.sites.of_participant(participant).is_some_and(|site| site.engine() == SiteEngine::Quorum);
+            if is_group && !branch.has_locks() {
+                self.give_up_branch(participant);
+            }
+        }
     }
 
     /// Commits the groups that a command needs and that are not there, in a transaction of their own.

@@ -4,7 +4,7 @@
 //! Invariants: a row of a copy that is being built is written under the row's lock at the first serving copy, which the builder takes as
 //! well, and always first, so the two never cross; a transaction reads a copy only if it was a serving one when the snapshot was taken.
 
-use super::Txn;
+use super::{Route, Txn};
 use crate::copies::{self, Image};
 use atoll_model::{Error, ErrorKind, Result, Row, SiteId, Table, Value};
 use atoll_ports::site::{Branch, Isolation, LockMode, LockWait, Replica, RowChange};
@@ -150,7 +150,7 @@ impl Txn {
         if self.is_in_force(table) {
             return Ok(());
         }
-        self.check_copy(table, at, |serving| serving.contains(&site))
+        self.check_copy(table, at, |now| now.reads.contains(&site))
     }
 
     /// Makes sure that the copy at which a fragment's rows are locked is still the one. The caller holds the table's lock.
@@ -158,8 +158,8 @@ impl Txn {
         if self.is_in_force(table) {
             return Ok(());
         }
-        let replicas = table.fragments.get(at).map(|f| f.replicas.clone()).unwrap_or_default();
-        self.check_copy(table, at, |serving| serving == replicas)
+        let locks = Self::route(table, at)?.locks;
+        self.check_copy(table, at, |now| now.locks == locks)
     }
 
     /// Makes sure that no fragment has had other serving copies since the transaction began.
@@ -169,8 +169,9 @@ impl Txn {
         }
         let definitions = self.definitions();
         for table in definitions.tables.values() {
-            for (at, fragment) in table.fragments.iter().enumerate() {
-                self.check_copy(table, at, |serving| serving == fragment.replicas)?;
+            for at in 0..table.fragments.len() {
+                let reads = Self::route(table, at)?.reads;
+                self.check_copy(table, at, |now| now.reads == reads)?;
             }
         }
         Ok(())
@@ -191,11 +192,11 @@ impl Txn {
     }
 
     /// A fragment that is gone, or was emptied, is read as it was.
-    fn check_copy(&self, table: &Arc<Table>, at: usize, good: impl Fn(&[SiteId]) -> bool) -> Result<()> {
+    fn check_copy(&self, table: &Arc<Table>, at: usize, good: impl Fn(Route<'_>) -> bool) -> Result<()> {
         let newest = self.node.definitions.load();
         let id = table.fragments.get(at).map(|f| f.id);
-        let now = newest.tables.get(&table.id).and_then(|t| t.fragments.iter().find(|f| Some(f.id) == id));
-        if now.is_none_or(|fragment| good(&fragment.replicas)) {
+        let now = newest.tables.get(&table.id).and_then(|t| Route::of(t, t.fragment_position(id?)?));
+        if now.is_none_or(good) {
             return Ok(());
         }
         Err(Error::new(

@@ -16,6 +16,7 @@ mod misplaced;
 mod outgoing;
 mod placement;
 mod reading;
+mod route;
 mod trial;
 mod verify;
 mod versions;
@@ -47,6 +48,7 @@ use parking_lot::Mutex;
 pub(crate) use placement::Describe;
 use placement::Known;
 use reading::View;
+use route::Route;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use tokio::time::Instant;
@@ -230,6 +232,7 @@ impl Transaction for Txn {
 
     async fn begin_statement(&self) -> Result<()> {
         let coordinator = &self.node.coordinator;
+        self.leave_followers();
         if coordinator.guards_reads(&self.options) {
             for (participant, _) in self.branches() {
                 self.clear(participant).await?;

@@ -195,7 +195,7 @@ impl Txn {
     }
 
     /// Forgets a branch that has only taken a snapshot.
-    fn give_up_branch(&self, participant: ParticipantId) {
+    pub(super) fn give_up_branch(&self, participant: ParticipantId) {
         let mut state = self.state.lock();
         let State { branches, savepoints, .. } = &mut *state;
         branches.retain(|(p, _)| *p != participant);

@@ -4,9 +4,9 @@
 //! checked against the result. Each copy has locked its new unique values by then, and those locks are the table's, not the
 //! fragment's: of two transactions that bring the same value into different fragments, one waits and then sees the other's row.
 
-use super::Txn;
 use super::foreign::{ParentOrder, missing_parent};
 use super::placement::Describe;
+use super::{Route, Txn};
 use crate::copies;
 use crate::definitions::Definitions;
 use atoll_model::{ColumnId, Error, ErrorKind, IndexId, RelationId, Result, Row, Table, Value};
@@ -96,8 +96,7 @@ impl Txn {
     ) -> Result<Option<bool>> {
         let (table, at) = (&fragment.table, fragment.at);
         let replica = Self::first_replica(table, at)?;
-        let alone = table.fragments[at].replicas.len() == 1 && table.fragments[at].joining.is_empty();
-        if !alone
+        if Self::route(table, at)?.only().is_none()
             || !self.node.sites.get(replica.site)?.site.updates_rows()
             || set.iter().any(|(position, _)| concerns_others(table, *position))
         {
@@ -308,12 +307,11 @@ impl Txn {
 
     /// Applies changes at every copy of a fragment.
     async fn apply_at(&self, table: &Arc<Table>, at: usize, changes: Vec<RowChange>) -> Result<()> {
-        let replicas = table.fragments.get(at).map_or(&[][..], |f| f.replicas.as_slice());
-        let Some((last, others)) = replicas.split_last() else {
+        let Route { writes, images: joining, .. } = Self::route(table, at)?;
+        let Some((last, others)) = writes.split_last() else {
             return Err(Error::internal(format!("a fragment of table \"{}\" has no copy", table.name)));
         };
         self.changes(&table.fragments[at]);
-        let joining = &table.fragments[at].joining;
         let images = (!joining.is_empty()).then(|| changes.clone());
         for site in others {
             let replica = Self::replica(table, at, *site)?;

@@ -3,6 +3,7 @@
 mod adoption;
 mod atomic;
 mod definitions;
+mod groups;
 mod money;
 mod moves;
 mod rig;

@@ -142,13 +142,18 @@ impl Rig {
         Self::over(control, databases)
     }
 
+    /// Without servers.
+    pub fn embedded() -> TestResult<Self> {
+        Self::over(runtime()?, vec![])
+    }
+
     fn over(control: Runtime, databases: Vec<Database>) -> TestResult<Self> {
         let (dir, timeout) = (tempfile::tempdir()?, Duration::from_secs(10));
         let run = Run::start(&dir, timeout)?;
         let rig = Rig { databases, control, dir, run: Some(run), timeout };
         rig.ddl(create_site("home", None))?;
-        for (at, name) in ["pa", "pb"].into_iter().enumerate() {
-            rig.ddl(create_site(name, Some(rig.databases[at].url())))?;
+        for (database, name) in rig.databases.iter().zip(["pa", "pb"]) {
+            rig.ddl(create_site(name, Some(database.url())))?;
         }
         Ok(rig)
     }
@@ -179,6 +184,16 @@ impl Rig {
         }
         self.run = Some(Run::start(&self.dir, self.timeout)?);
         Ok(())
+    }
+
+    /// Another process, on a copy of the data directory as it is now.
+    pub fn twin(&self) -> TestResult<(TempDir, Run)> {
+        let dir = tempfile::tempdir()?;
+        let copied =
+            std::process::Command::new("cp").arg("-R").arg(self.dir.path().join(".")).arg(dir.path()).status()?;
+        assert!(copied.success());
+        let run = Run::start(&dir, self.timeout)?;
+        Ok((dir, run))
     }
 
     pub fn ddl(&self, command: CatalogCommand) -> TestResult {

@@ -1,0 +1,40 @@
+//! Which copies of a fragment a transaction reads, locks and writes: the one place that decides by a table's protocol.
+//!
+//! Invariant: whoever writes a row meets everybody who has locked it, at the copy that stands for all.
+
+use atoll_model::{Building, Fragment, Replication, SiteId, Table};
+use std::collections::BTreeMap;
+
+/// The copies of one fragment, by what a transaction does there.
+#[derive(Clone, Copy)]
+pub(super) struct Route<'a> {
+    /// Any one of these answers a read.
+    pub(super) reads: &'a [SiteId],
+    /// Rows are locked at each of these, in this order. The first one's locks and unique entries stand for all.
+    pub(super) locks: &'a [SiteId],
+    /// Changes go to each of these, and the commit waits for all of them.
+    pub(super) writes: &'a [SiteId],
+    /// These are being built: they get row images after the others.
+    pub(super) images: &'a BTreeMap<SiteId, Building>,
+}
+
+impl<'a> Route<'a> {
+    /// That of the fragment at a position, if the table has one there.
+    pub(super) fn of(table: &'a Table, at: usize) -> Option<Route<'a>> {
+        let Fragment { replicas, joining, .. } = table.fragments.get(at)?;
+        Some(match table.replication {
+            // A replica group is one copy: its quorums are behind the port.
+            Replication::All | Replication::Quorum => {
+                Route { reads: replicas, locks: replicas, writes: replicas, images: joining }
+            }
+        })
+    }
+
+    /// The copy that is all there is to write, if there is such a one.
+    pub(super) fn only(&self) -> Option<SiteId> {
+        match self.writes {
+            [only] if self.images.is_empty() => Some(*only),
+            _ => None,
+        }
+    }
+}

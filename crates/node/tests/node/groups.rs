@@ -1,0 +1,162 @@
+//! Replica groups on each engine: a crash at every step of log, effect and applier; locks that die with a connection; a driver that was replaced.
+
+use crate::rig::*;
+use crate::world::{self, list_fragment};
+use atoll_model::{CatalogCommand, ErrorKind, NewTable, SiteEngine};
+use atoll_node::Node;
+use atoll_ports::cluster::Cluster;
+use atoll_ports::site::{BranchOptions, Isolation};
+use atoll_ports::verify::Verified;
+use futures::TryStreamExt as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// What the members are.
+#[derive(Clone, Copy, PartialEq)]
+enum Members {
+    Embedded,
+    Of(Engine),
+}
+
+/// Accounts 0 at home, 1 and 4 at a group of `m1`, which leads, `m2` and `m3`. Servers are shared by schemas.
+fn rig(members: Members) -> TestResult<Rig> {
+    let rig = match members {
+        Members::Embedded => Rig::embedded()?,
+        Members::Of(engine) => Rig::of([engine; 2])?,
+    };
+    for (name, server) in [("m1", 0), ("m2", 1), ("m3", 1)] {
+        let mut command = create_site(name, rig.databases.get(server).map(|database| database.url()));
+        if let (CatalogCommand::CreateSite { options, .. }, Members::Of(_)) = (&mut command, members) {
+            options.insert("schema".into(), format!("atoll_{name}"));
+        }
+        rig.ddl(command)?;
+    }
+    let options = [("members".into(), "m1, m2, m3".into()), ("patience".into(), "2s".into())].into();
+    rig.ddl(CatalogCommand::CreateSite { name: "g".into(), engine: SiteEngine::Quorum, options })?;
+    rig.ddl(CatalogCommand::CreateTable(Box::new(NewTable { sites: vec![], ..accounts("accounts") })))?;
+    rig.ddl(list_fragment("accounts", "accounts_home", &["home"], "home"))?;
+    rig.ddl(list_fragment("accounts", "accounts_g", &["pa"], "g"))?;
+    rig.run().block_on(async {
+        let txn = rig.node().begin(patient());
+        world::insert(&*txn, "accounts", [0, 1, 4].map(|id| account(id, EACH)).into()).await?;
+        txn.commit().await
+    })?;
+    Ok(rig)
+}
+
+async fn moved(node: Arc<Node>, isolation: Isolation, moves: &[(i32, i32)]) -> atoll_model::Result<()> {
+    let txn = node.begin(BranchOptions { isolation, ..patient() });
+    transfer(&*txn, moves).await?;
+    txn.commit().await.map(drop)
+}
+
+fn assert_members_agree(run: &Run) -> TestResult {
+    let verified: Vec<Verified> = run.block_on(run.node.verify(Some(vec!["accounts".into()])).try_collect())?;
+    assert!(matches!(verified.as_slice(), [Verified::Table(_)]), "{verified:?}");
+    Ok(())
+}
+
+fn a_crash_at_any_step(members: Members) -> TestResult {
+    let mut rig = rig(members)?;
+    // Within the group and over two participants; where the member prepares, and where it does not.
+    for (isolation, moves, all) in [
+        (Isolation::ReadCommitted, [(1, -1), (4, 1)], [0, -1, 1]),
+        (Isolation::ReadCommitted, [(0, -1), (1, 1)], [-1, 1, 0]),
+        (Isolation::Serializable, [(1, -1), (4, 1)], [0, -1, 1]),
+    ] {
+        let (mut step, mut after_the_answer) = (0, 0);
+        // Three appliers commit after the answer.
+        while after_the_answer < 6 {
+            let (before, run) = (rig.balances()?, rig.run());
+            run.cut.arm(step);
+            let acknowledged = run.block_on(async {
+                let mut reached = std::pin::pin!(run.cut.reached());
+                tokio::select! {
+                    outcome = moved(run.node.clone(), isolation, &moves) => outcome?,
+                    () = &mut reached => return Ok::<_, atoll_model::Error>(false),
+                }
+                reached.await;
+                Ok(true)
+            })?;
+            let steps = run.cut.steps();
+            rig.restart()?;
+            let moved: Vec<i32> = rig.balances()?.iter().zip(&before).map(|(a, b)| a - b).collect();
+            assert!(moved == all || (!acknowledged && moved == [0; 3]), "{moved:?} after {steps:?}");
+            assert_members_agree(rig.run())?;
+            (step, after_the_answer) = (step + 1, after_the_answer + usize::from(acknowledged));
+        }
+    }
+    rig.settle()
+}
+
+#[test]
+fn a_crash_at_any_step_of_embedded_members() -> TestResult {
+    a_crash_at_any_step(Members::Embedded)
+}
+
+#[test]
+fn a_crash_at_any_step_of_postgres_members() -> TestResult {
+    a_crash_at_any_step(Members::Of(Engine::Postgres))
+}
+
+#[test]
+fn a_crash_at_any_step_of_mariadb_members() -> TestResult {
+    a_crash_at_any_step(Members::Of(Engine::Maria))
+}
+
+/// The first transaction's entry is on its way when the leader loses its connection. The second one then gets the row's lock, and reads the old row.
+#[test]
+fn no_update_is_lost_with_the_locks_of_a_connection() -> TestResult {
+    let rig = rig(Members::Of(Engine::Postgres))?;
+    let (run, isolation) = (rig.run(), Isolation::ReadCommitted);
+    let first = run.node.begin(patient());
+    run.block_on(transfer(&*first, &[(1, 1)]))?;
+    run.cut.pause_at(0);
+    let first = run.spawn(async move { first.commit().await });
+    let has_marked = "SELECT count(*) FROM pg_locks l JOIN pg_class c ON c.oid = l.relation WHERE mode = 'RowExclusiveLock' \
+        AND relkind = 'r' AND pid IN (SELECT pid FROM pg_stat_activity WHERE state = 'idle in transaction') GROUP BY pid HAVING count(*) = 2";
+    let kill =
+        has_marked.replace("SELECT count(*) FROM pg_locks", "SELECT count(pg_terminate_backend(pid)) FROM pg_locks");
+    rig.control.block_on(async {
+        while rig.databases[0].number(&format!("SELECT count(*) FROM ({has_marked}) x")).await? == 0 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        rig.databases[0].number(&kill).await
+    })?;
+    let second = run.node.begin(patient());
+    run.block_on(transfer(&*second, &[(1, 10)]))?;
+    let second = run.spawn(async move { second.commit().await });
+    run.block_on(async { tokio::time::sleep(Duration::from_millis(100)).await });
+    run.cut.go_on();
+    run.block_on(first)??;
+    assert_eq!(run.block_on(second)?.map_err(|error| error.kind()), Err(ErrorKind::SerializationFailure));
+    run.block_on(moved(run.node.clone(), isolation, &[(1, 10)]))?;
+    assert_eq!(rig.balances()?, [EACH, EACH + 11, EACH]);
+    assert_members_agree(run)
+}
+
+/// A copy of the data directory is started beside the process, which goes on as if nothing had happened.
+fn a_driver_that_was_replaced_changes_nothing(engine: Engine) -> TestResult {
+    let rig = rig(Members::Of(engine))?;
+    let (old, isolation) = (rig.run(), Isolation::ReadCommitted);
+    let late = old.node.begin(patient());
+    old.block_on(transfer(&*late, &[(1, 100)]))?;
+    let (_directory, new) = rig.twin()?;
+    new.block_on(moved(new.node.clone(), isolation, &[(4, 1)]))?;
+    assert!(old.block_on(late.commit()).is_err());
+    new.block_on(moved(new.node.clone(), isolation, &[(1, -1)]))?;
+    assert_eq!(new.block_on(async { balances(&*new.node.begin(patient())).await })?, [EACH, EACH - 1, EACH + 1]);
+    assert_members_agree(&new)?;
+    new.die();
+    Ok(())
+}
+
+#[test]
+fn a_driver_that_was_replaced_changes_nothing_at_postgres() -> TestResult {
+    a_driver_that_was_replaced_changes_nothing(Engine::Postgres)
+}
+
+#[test]
+fn a_driver_that_was_replaced_changes_nothing_at_mariadb() -> TestResult {
+    a_driver_that_was_replaced_changes_nothing(Engine::Maria)
+}
