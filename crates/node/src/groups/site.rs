@@ -88,6 +88,7 @@ impl GroupSite {
     /// Ends its driver, for good.
     pub(super) fn stop(&self) {
         self.supervised.stopped.cancel();
+        self.seat.clear();
     }
 
     /// How it is; `None`: it is not part of the catalog in force.

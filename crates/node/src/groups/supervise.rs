@@ -168,6 +168,7 @@ pub(super) async fn run(group: Arc<Supervised>, seat: Arc<Seat>) {
     };
     group.stopped.run_until_cancelled(drivers).await;
     *group.driver.lock() = Err(Error::new(atoll_model::ErrorKind::SiteUnavailable, "the replica group is stopped"));
+    // A leader may have taken it at the last moment.
     seat.clear();
 }
 
