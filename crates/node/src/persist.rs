@@ -1,5 +1,5 @@
 //! The node's own durable values: the catalog, the fragments to be purged, positions of sequences, the count of starts, the
-//! cluster's id, decisions to commit, rules of replica groups.
+//! cluster's id, decisions to commit, rosters of replica groups.
 //!
 //! Form of a value: a magic number, the format's version, a CRC-32 of what follows, JSON. A newer version is refused, never guessed at.
 
@@ -40,7 +40,7 @@ pub(crate) fn course(site: SiteId, fragment: FragmentId) -> Vec<u8> {
     [COURSES, format!("{fragment}/{site}").as_bytes()].concat()
 }
 
-/// The key of the rule of a replica group.
+/// The key of the roster of a replica group.
 pub(crate) fn group(group: SiteId) -> Vec<u8> {
     format!("group/{group}").into_bytes()
 }

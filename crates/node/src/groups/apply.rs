@@ -27,13 +27,16 @@ const CHECKPOINTS: Duration = Duration::from_secs(1);
 
 /// Applies batches as they are committed. It does not end.
 pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
+    let mut failed_at = None;
     loop {
         let Err(error) = follow(&driver, &member).await;
         if error.kind() == ErrorKind::SiteUnavailable {
             member.suspected.notify_one();
         }
-        // A transaction of an earlier leader was still under way, and has come through.
-        if !matches!(error.kind(), ErrorKind::SerializationFailure | ErrorKind::UniqueViolation) {
+        // Once, that is a transaction of an earlier leader or applier that was still under way, and has come through.
+        let may_pass = matches!(error.kind(), ErrorKind::SerializationFailure | ErrorKind::UniqueViolation);
+        let applied = driver.look(|state| state.members[&member.id()].applied);
+        if failed_at.replace(applied) == Some(applied) || !may_pass {
             driver.change(|state| complain(&driver, state, &member, error));
         }
         sleep(RETRY).await;

@@ -198,6 +198,7 @@ impl Branch for GroupBranch {
         let mut record = self.record.lock();
         held.iter().for_each(|key| record.footprint.add(&at.table, None, key, mode));
         if !held.is_empty() {
+            record.footprint.add_fragment(at.fragment, LockMode::Shared);
             record.locks.push(Lock::Rows(at.fragment, held, mode));
         }
         Ok(rows)
@@ -214,6 +215,7 @@ impl Branch for GroupBranch {
         let row = self.place.ask(self.branch.find_unique(&self.copy(at), index, values, mode)).await?;
         if !values.iter().any(Value::is_null) {
             let mut record = self.record.lock();
+            record.footprint.add_fragment(at.fragment, LockMode::Shared);
             record.footprint.add(&at.table, index, values, mode);
             row.iter().for_each(|row| record.footprint.add(&at.table, None, &at.table.key_of(row), mode));
             record.locks.push(Lock::Value(at.fragment, index, values.to_vec(), mode));

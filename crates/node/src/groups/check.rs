@@ -7,12 +7,14 @@ use super::leader::Place;
 use super::member::Member;
 use super::rebuild::snapshot;
 use super::store::shared_with;
+use crate::persist::Purge;
 use crate::sites::Sites;
-use atoll_model::{Catalog, ClusterId, Error, ErrorKind, Result, Site as Definition, SiteId};
+use atoll_model::{Catalog, ClusterId, Error, ErrorKind, FragmentId, Result, Site as Definition, SiteId};
 use atoll_ports::digest::Digest;
 use atoll_ports::site::{Branch, BranchOptions, Drift, KeyRange, Replica};
 use atoll_protocol::group::{Index, Rule, Standing};
 use futures::future::{join_all, try_join_all};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -22,7 +24,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// The same while they wait.
 const HELD: Duration = Duration::from_secs(2);
 
-/// Makes sure that a group could serve as it is defined. `stored`: its rule, if it has begun.
+/// Makes sure that a group could serve as it is defined. `stored`: its rule, if it has begun. `kept`: all copies that sites have.
 ///
 /// # Errors
 /// What is wrong with which member.
@@ -32,6 +34,7 @@ pub(crate) async fn check_definition(
     catalog: &Catalog,
     group: &Definition,
     stored: Option<&Rule>,
+    kept: &BTreeSet<Purge>,
 ) -> Result<()> {
     let open = |id: &SiteId| {
         let definition = catalog.sites.get(id).ok_or_else(|| Error::internal(format!("there is no site {id}")))?;
@@ -55,8 +58,19 @@ pub(crate) async fn check_definition(
     let mut trials = vec![];
     for member in &new {
         let trial = async {
-            if !member.store.exists().await? {
+            let mut own: BTreeSet<FragmentId> =
+                kept.iter().filter(|(site, _)| *site == group.id).map(|(_, f)| *f).collect();
+            if member.store.exists().await? {
+                // It was a member before, and will be emptied of what it had then.
+                own.extend(member.store.definitions(&*member.store.read().await?).await?.into_iter().map(|(f, _)| f));
+            } else {
                 trials.push(member.store.create(0, Standing::Blank).await?);
+            }
+            // A site keeps a fragment under its id, for whomever.
+            let is_other = |site: &SiteId| *site != group.id && catalog.stored_at(*site).contains(&member.id());
+            if kept.iter().any(|(site, fragment)| own.contains(fragment) && is_other(site)) {
+                let error = Error::new(ErrorKind::ObjectInUse, "it has another copy of one of the group's fragments");
+                return Err(error.hint("If that was moved or dropped, try again when older transactions have ended."));
             }
             Ok(())
         };

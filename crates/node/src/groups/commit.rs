@@ -111,6 +111,7 @@ impl Leader {
         if options.isolation == Isolation::Serializable {
             let name = PreparedName::new(format!("{}{}_{}", staged.place.member.prefix(), mark.epoch, mark.number))?;
             let name = &*staged.name.insert(name);
+            staged.place.claim(name, true);
             staged.place.ask(staged.branch.prepare(name)).await?;
         }
         Ok(staged)
@@ -163,7 +164,7 @@ impl Staged {
         };
         match place.over.run_until_cancelled(effect).await {
             Some(Ok(timestamp)) => {
-                *name = None;
+                name.take().inspect(|name| place.claim(name, false));
                 return Ok(timestamp);
             }
             Some(Err(error)) => place.depose(&error),
@@ -176,12 +177,9 @@ impl Staged {
 impl Drop for Staged {
     fn drop(&mut self) {
         let (Some(name), Ok(runtime)) = (self.name.take(), tokio::runtime::Handle::try_current()) else { return };
-        let place = self.place.clone();
-        runtime.spawn(async move {
-            if let Err(error) = place.member.site.finish(&name, false).await {
-                // The next leader, or the member's applier, rolls it back.
-                place.depose(&error);
-            }
-        });
+        self.place.claim(&name, false);
+        let site = self.place.member.site.clone();
+        // If that fails, it is an orphan.
+        runtime.spawn(async move { site.finish(&name, false).await });
     }
 }

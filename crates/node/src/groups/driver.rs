@@ -25,6 +25,8 @@ use tokio_util::sync::CancellationToken;
 const BATCH: usize = 1 << 20;
 /// Bytes of committed batches that are kept in memory for members that lag.
 const RECENT: u64 = 64 << 20;
+/// Batches that a member applies in no time.
+const NEAR: Index = 512;
 /// What a batch is taken to cost a member beside its bytes.
 const OVERHEAD: u64 = 64;
 
@@ -358,14 +360,19 @@ impl State {
         (place < self.recent.len()).then_some(place)
     }
 
-    /// The batch before the first one that is in memory: a member that has applied it does not lag by much.
-    pub(super) fn horizon(&self) -> Index {
-        self.recent.front().map_or(self.log.committed(), |(_, batch)| batch.index - 1)
+    /// By how many batches a member's rows are behind those of the best voter; 0 where that is little.
+    pub(super) fn lag(&self, known: &Known) -> Index {
+        let voters = self.those(Progress::votes).filter(|other| other.problem.is_none());
+        let Some(best) = voters.max_by_key(|other| other.applied) else { return 0 };
+        let (batches, bytes) =
+            (best.applied.saturating_sub(known.applied), self.backlog(known).saturating_sub(self.backlog(best)));
+        if batches <= NEAR && bytes <= BATCH as u64 { 0 } else { batches }
     }
 
     /// Bytes in memory that a member has yet to apply.
     pub(super) fn backlog(&self, known: &Known) -> u64 {
-        let next = self.place(known.applied.max(self.horizon()) + 1);
+        let first = self.recent.front().map_or(0, |(_, batch)| batch.index);
+        let next = self.place(first.max(known.applied + 1));
         next.map_or(0, |place| self.written - self.recent[place].0)
     }
 

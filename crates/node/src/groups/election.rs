@@ -61,6 +61,7 @@ pub(super) async fn run(driver: Arc<Driver>, wanted: watch::Receiver<Option<Site
                 (favourite, passed) = (Some(nominee), BTreeSet::new());
                 tokio::select! {
                     () = tenure.0.over.cancelled() => {}
+                    () = tenure.0.abort_orphans() => {}
                     Ok(()) = wanted.changed() => {
                         favourite = *wanted.borrow_and_update();
                         drain(&tenure.0).await;
@@ -85,7 +86,7 @@ impl Drop for Tenure {
     fn drop(&mut self) {
         self.0.over.cancel();
         if let Some(leader) = &self.1 {
-            self.0.driver.setup.seat.vacate();
+            self.0.driver.setup.seat.vacate(&self.0);
             leader.end();
         }
     }
@@ -93,7 +94,7 @@ impl Drop for Tenure {
 
 /// Lets transactions end that are open at a leader, and begins none.
 pub(super) async fn drain(place: &Place) {
-    place.driver.setup.seat.vacate();
+    place.driver.setup.seat.vacate(place);
     let began = Instant::now();
     while place.branches() > 0 && began.elapsed() < DRAIN && !place.over.is_cancelled() {
         sleep(Duration::from_millis(2)).await;
@@ -125,8 +126,9 @@ async fn recover(driver: &Driver) -> Result<Option<SiteId>> {
 /// Who is to lead: the favourite, or else whom the group's policy names. Those that were passed over come last.
 fn nominee(driver: &Driver, state: &State, favourite: Option<SiteId>, passed: &BTreeSet<SiteId>) -> Option<SiteId> {
     let patience = driver.setup.options.patience;
-    let is_fit =
-        |member: &SiteId| state.those(Progress::votes).any(|k| k.member.id() == *member && k.is_well(patience));
+    let is_fit = |member: &SiteId| {
+        state.those(Progress::votes).any(|k| k.member.id() == *member && k.is_well(patience) && state.lag(k) == 0)
+    };
     let by_policy = |passed: &BTreeSet<SiteId>| nominate(driver, state, driver.setup.policy, None, passed).0;
     let favourite =
         favourite.filter(|member| is_fit(member) && !passed.contains(member) && driver.setup.members.contains(member));
@@ -144,12 +146,13 @@ fn nominate(
     let known = driver.setup.listed(state);
     // Policies tell candidates by numbers: their places in the list.
     let number = |member: &SiteId| known.iter().position(|k| k.member.id() == *member).map(|at| NodeId(at as u16 + 1));
+    let furthest = known.iter().map(|known| known.applied).max().unwrap_or(0);
     let candidate = |(known, number): (&&Known, u16)| {
         let votes = state.log.progress(known.member.id()).is_some_and(Progress::votes);
         Candidate {
             node: NodeId(number),
             state: if votes && known.is_well(driver.setup.options.patience) { Liveness::Alive } else { Liveness::Down },
-            position: Position { epoch: 0, index: known.applied.min(state.horizon()) },
+            position: Position { epoch: 0, index: furthest.saturating_sub(state.lag(known)) },
             uptime: known.up_since.map_or(Duration::ZERO, |since| since.elapsed()),
             crashes: known.crashes,
             round_trips: BTreeMap::new(),

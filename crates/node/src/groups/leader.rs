@@ -10,17 +10,20 @@ use super::member::Member;
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_ports::site::{Branch, BranchOptions, PreparedName};
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 /// For how long a group without a leader has those who need one wait. After that they are refused at once.
 const VACANCY: Duration = Duration::from_secs(10);
+
+/// How often a leader looks for prepared branches that are nobody's.
+const SWEEP: Duration = Duration::from_secs(5);
 
 /// A prepared transaction. Whoever prepares or ends it has the lock.
 pub(super) type Slot = Arc<tokio::sync::Mutex<Option<Staged>>>;
@@ -49,6 +52,8 @@ pub(super) struct Place {
 struct Branches {
     numbers: AtomicU64,
     open: Mutex<HashMap<u64, Arc<dyn Branch>>>,
+    /// Under which some of them are prepared at the member, or about to be.
+    names: Mutex<HashSet<PreparedName>>,
 }
 
 /// A branch at a member, which is rolled back when this is dropped.
@@ -88,6 +93,30 @@ impl Place {
                 Err(self.driver.leader_lost().detail(error.message()))
             }
             answer => answer,
+        }
+    }
+
+    /// Says whether a branch is prepared at the member under a name, or about to be.
+    pub(super) fn claim(&self, name: &PreparedName, is_claimed: bool) {
+        let mut names = self.open.names.lock();
+        if is_claimed {
+            names.insert(name.clone())
+        } else {
+            names.remove(name)
+        };
+    }
+
+    /// Rolls back, now and then, what is prepared at the member and nobody's: a prepare may land after it was given up. It does not end.
+    pub(super) async fn abort_orphans(&self) {
+        let (site, prefix) = (&self.member.site, self.member.prefix());
+        loop {
+            sleep(SWEEP).await;
+            // What fails is tried again, and a member that is lost is found by its probe.
+            let mut names = site.in_doubt().await.unwrap_or_default();
+            names.retain(|name| name.as_str().starts_with(&prefix) && !self.open.names.lock().contains(name));
+            for name in names {
+                let _ = site.finish(&name, false).await;
+            }
         }
     }
 
@@ -167,15 +196,27 @@ impl Seat {
         self.0.borrow().clone()
     }
 
+    /// Seats a leader, unless that is over: its driver may have a successor by now.
     pub(super) fn take(&self, leader: Arc<Leader>) {
         self.0.send_modify(|now| {
-            *now = Occupancy { leader: Some(leader), vacant_since: None, elections: now.elections + 1 }
+            if !leader.place.over.is_cancelled() {
+                *now = Occupancy { leader: Some(leader), vacant_since: None, elections: now.elections + 1 };
+            }
         });
     }
 
-    /// New transactions wait for the next leader.
-    pub(super) fn vacate(&self) {
-        self.0.send_modify(|now| now.vacant_since = now.vacant_since.or(Some(Instant::now())));
+    /// Transactions wait for the first leader.
+    pub(super) fn expect(&self) {
+        self.0.send_modify(|now| now.vacant_since = Some(Instant::now()));
+    }
+
+    /// New transactions wait for the next leader, if this is the one that is seated.
+    pub(super) fn vacate(&self, place: &Place) {
+        self.0.send_modify(|now| {
+            if now.leader.as_ref().is_some_and(|leader| Arc::ptr_eq(&leader.place.open, &place.open)) {
+                now.vacant_since.get_or_insert_with(Instant::now);
+            }
+        });
     }
 
     /// Lets go of the last leader, which holds the driver that holds this.

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `site`, `branch` | the port, as every site has it |
 //! | `node` | what a node does for its groups, or asks the one that drives them |
-//! | `supervise` | begins a driver, and another one when the definition changes or the last one cannot go on |
+//! | `supervise`, `roster` | begins a driver, and another one when the definition changes or the last one cannot go on; who the members are |
 //! | `driver` | what the driver's tasks share: [`atoll_protocol::group`], batches, what is known of members |
 //! | `replicate`, `probe`, `apply`, `rebuild` | a member's tasks: its log, its signs of life, its rows, a new copy |
 //! | `election`, `leader`, `commit` | who leads, what lasts as long as it does, and how transactions end there |
@@ -34,12 +34,13 @@ mod probe;
 mod rebuild;
 mod replay;
 mod replicate;
+mod roster;
 mod site;
 mod status;
 mod store;
 mod supervise;
 
 pub(crate) use check::check_definition;
+pub(crate) use roster::Roster;
 pub(crate) use site::GroupSite;
 pub(crate) use store::log_fragment;
-pub(crate) use supervise::stored_rule;

@@ -3,7 +3,7 @@
 //! Invariants: a member is blank from before the first of its rows goes until the last one has come; only copies that it knows to be the group's are removed;
 //! rows, marks and how far they are come from one snapshot.
 
-use super::driver::{Driver, State};
+use super::driver::{Driver, Known, State};
 use super::member::Member;
 use super::replay::Copies;
 use super::store::{Applied, PORTION};
@@ -13,10 +13,15 @@ use atoll_ports::digest::whole_rows;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, Replica, RowChange, ScanRequest};
 use atoll_protocol::group::{History, Standing};
 use futures::TryStreamExt as _;
+use std::cmp::Reverse;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
 
 /// Rows that are read at a time.
 const ROWS: usize = 256;
+/// How long it may take to empty a member that has left.
+const RETIREMENT: Duration = Duration::from_secs(60);
 
 /// Makes a learner of a member.
 pub(super) async fn run(driver: &Driver, member: &Member, history: &History) -> Result<()> {
@@ -24,9 +29,7 @@ pub(super) async fn run(driver: &Driver, member: &Member, history: &History) -> 
         let donors =
             state.those(|progress| progress.votes() && !progress.differs).filter(|known| known.problem.is_none());
         // A follower, if one is about as far as the leader.
-        let rank = |known: &&super::driver::Known| {
-            (known.applied.min(state.horizon()), state.leader() != Some(known.member.id()))
-        };
+        let rank = |known: &&Known| (Reverse(state.lag(known)), state.leader() != Some(known.member.id()));
         donors.max_by_key(rank).map(|known| (known.member.clone(), known.session.clone()))
     };
     let (donor, session) = driver.until(best).await;
@@ -41,7 +44,11 @@ pub(super) async fn run(driver: &Driver, member: &Member, history: &History) -> 
 
 /// Removes what a member that has left has of the group, if it can be reached.
 pub(super) async fn retire(driver: &Driver, member: &Member) {
-    match empty(driver, member).await {
+    let emptied = async {
+        member.store.seal(driver.epoch).await?;
+        empty(driver, member).await
+    };
+    match timeout(RETIREMENT, emptied).await.unwrap_or_else(|_| Err(super::probe::silent(RETIREMENT))) {
         Ok(()) => tracing::info!(group = driver.name(), member = member.name, "a member has left, and is emptied"),
         Err(error) => {
             tracing::warn!(group = driver.name(), member = member.name, %error, "a member has left, and keeps its tables")

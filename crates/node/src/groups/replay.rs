@@ -4,11 +4,12 @@
 //!
 //! Invariant: a key that is to have had a row has one, and one that is not to has none. Otherwise the copy differs, and nothing is written over that.
 
-use super::entry::{self, Image, Lock, Op, damaged};
+use super::entry::{Image, Lock, Op, damaged};
 use super::member::Member;
-use atoll_model::{Error, ErrorKind, FragmentId, Result, Row, Value};
+use atoll_model::{Error, ErrorKind, FragmentId, Result, Row, Value, hash_values};
 use atoll_ports::site::{Branch, LockMode, LockWait, Replica, RowChange};
 use std::collections::{BTreeMap, HashMap};
+use std::hash::{Hash, Hasher};
 
 /// The copies that a member has.
 #[derive(Default)]
@@ -52,7 +53,7 @@ pub(super) struct Replay<'a> {
 #[derive(Default)]
 struct Sums {
     sums: Vec<Sum>,
-    places: HashMap<Vec<u8>, usize>,
+    places: HashMap<Key, usize>,
 }
 
 struct Sum {
@@ -83,7 +84,10 @@ impl<'a> Replay<'a> {
                     store.define(branch, *fragment, Some(table)).await?;
                     self.copies.0.insert(*fragment, copy);
                 }
-                Op::BuildIndex(fragment, index) => branch.build_index(self.copies.get(*fragment)?, *index).await?,
+                Op::BuildIndex(fragment, index) => {
+                    let copy = self.copies.get(*fragment)?;
+                    branch.build_index(copy, *index).await.map_err(|error| too_many(copy, error))?;
+                }
                 Op::Clear(fragment) => branch.clear(self.copies.get(*fragment)?).await?,
                 Op::Purge(fragment) => {
                     self.member.site.purge(*fragment).await?;
@@ -125,7 +129,7 @@ impl<'a> Replay<'a> {
                 Image::Delete(key) => (key.clone(), None),
                 _ => return Err(damaged(format!("table \"{}\" has other columns there", table.name))),
             };
-            let place = *places.entry(name(&key)?).or_insert(sums.len());
+            let place = *places.entry(Key(Vec::clone(&key))).or_insert(sums.len());
             match sums.get_mut(place) {
                 Some(sum) => sum.row = row,
                 None => sums.push(Sum { key, had_row: !matches!(image, Image::Insert(_)), row }),
@@ -138,7 +142,7 @@ impl<'a> Replay<'a> {
     pub(super) async fn flush(&mut self) -> Result<()> {
         for (fragment, Sums { sums, .. }) in std::mem::take(&mut self.unwritten) {
             let copy = self.copies.get(fragment)?;
-            let differs = |what: &str| damaged(format!("{what} of table \"{}\"", copy.table.name));
+            let lacks = || damaged(format!("it lacks a row of table \"{}\"", copy.table.name));
             let keys: Vec<_> = sums.iter().filter(|sum| sum.had_row).map(|sum| sum.key.clone()).collect();
             let locked = match keys.is_empty() {
                 true => vec![],
@@ -146,28 +150,40 @@ impl<'a> Replay<'a> {
             };
             let (mut there, mut changes) = (locked.into_iter().map(|locked| locked.row), vec![]);
             for Sum { had_row, row, .. } in sums {
-                let old =
-                    had_row.then(|| there.next().flatten().ok_or_else(|| differs("it lacks a row"))).transpose()?;
+                let old = had_row.then(|| there.next().flatten().ok_or_else(lacks)).transpose()?;
                 changes.extend(match (old, row) {
                     (Some(old), Some(new)) => Some(RowChange::Update { old, new }),
                     (Some(old), None) => Some(RowChange::Delete(old)),
                     (None, new) => new.map(RowChange::Insert),
                 });
             }
-            self.branch.apply(copy, changes).await.map_err(|error: Error| match error.kind() {
-                ErrorKind::UniqueViolation => differs("it has a row too many"),
-                _ => error,
-            })?;
+            self.branch.apply(copy, changes).await.map_err(|error| too_many(copy, error))?;
         }
         Ok(())
     }
 }
 
-/// Bytes that are the same for keys that are: the sign of a zero does not count.
-fn name(key: &[Value]) -> Result<Vec<u8>> {
-    key.iter().try_fold(vec![], |name, value| match value {
-        Value::Float4(number) => entry::write(&(number + 0.0), name),
-        Value::Float8(number) => entry::write(&(number + 0.0), name),
-        value => entry::write(value, name),
-    })
+/// What the leader has taken cannot come twice at a copy that is like it.
+fn too_many(copy: &Replica, error: Error) -> Error {
+    match error.kind() {
+        ErrorKind::UniqueViolation => damaged(format!("it has a row too many of table \"{}\"", copy.table.name)),
+        _ => error,
+    }
+}
+
+/// A key, which is equal to another where sites take them for the same: both zeros, every NaN.
+struct Key(Vec<Value>);
+
+impl PartialEq for Key {
+    fn eq(&self, other: &Key) -> bool {
+        self.0 == other.0 || crate::copies::same(&self.0, &other.0)
+    }
+}
+
+impl Eq for Key {}
+
+impl Hash for Key {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_u64(hash_values(&self.0.iter().collect::<Vec<_>>()));
+    }
 }

@@ -33,7 +33,7 @@ pub(super) async fn run(driver: Arc<Driver>, id: SiteId) {
         let ended = follow(&driver, &member, &mut beside).await;
         driver.change(|state| cease(state, id, ended.as_ref().err()));
         beside.shutdown().await;
-        let Err(error) = ended else { return rebuild::retire(&driver, &member).await };
+        let Err(error) = ended else { return };
         failures = if began.elapsed() > REQUEST { 1 } else { failures + 1 };
         sleep(RETRY.after(failures)).await;
         // What the connections know of a server that has lost its data does not hold any more.
@@ -119,7 +119,12 @@ async fn perform(driver: &Driver, member: &Member, request: &Request) -> Result<
                 store.append(epoch, &batches).await?;
                 return Ok(Answer::Appended(first + batches.len() as Index - 1));
             }
-            Request::Align { keep, history } => store.align(epoch, *keep, history.clone()).await?,
+            Request::Align { keep, history } => {
+                store.align(epoch, *keep, history.clone()).await?;
+                // Before it can be nominated.
+                let applied = store.applied(&*store.read().await?).await?;
+                driver.change(|state| state.known(member.id()).applied = applied.index);
+            }
             Request::Trim(through) => store.amend(&*store.begin().await?, epoch, |p| p.trimmed = *through).await?,
             Request::Admit => store.amend(&*store.begin().await?, epoch, |p| p.standing = Standing::Voter).await?,
             Request::Rebuild(history) => rebuild::run(driver, member, history).await?,

@@ -49,7 +49,7 @@ impl GroupSite {
             driver: Mutex::new(Err(unavailable(&definition.name, "it has not begun"))),
             wanted: watch::Sender::new(None),
             stopped: Default::default(),
-            rule: Arc::default(),
+            roster: Arc::default(),
         });
         Arc::new(GroupSite {
             id: definition.id,
@@ -80,7 +80,7 @@ impl GroupSite {
         *self.capacity.lock() = capacities.min_by_key(|capacity| capacity.branches);
         self.supervised.setup.send_replace(Some(Arc::new(setup)));
         if !has_begun {
-            self.seat.vacate();
+            self.seat.expect();
             tokio::spawn(supervise::run(self.supervised.clone(), self.seat.clone()));
         }
     }
@@ -120,8 +120,7 @@ impl GroupSite {
     async fn follower(&self, leader: &Leader) -> Option<Place> {
         let Place { driver, member, .. } = &leader.place;
         let choose = |state: &State| {
-            let is_fit =
-                |k: &&super::driver::Known| k.is_well(driver.setup.options.patience) && k.applied >= state.horizon();
+            let is_fit = |k: &&super::driver::Known| k.is_well(driver.setup.options.patience) && state.lag(k) == 0;
             let followers =
                 state.those(Progress::votes).filter(|known| known.member.id() != member.id()).filter(is_fit);
             let followers: Vec<_> = followers.collect();

@@ -1,23 +1,19 @@
 //! Keeps a driver at work for a group: begins one, and another one when that cannot go on or the definition has changed.
 //!
-//! The [`Rule`] by which a driver seals is among the node's own values. It is first stored when every member has an empty log; so a member without a log that
-//! is found later has lost it.
-//!
-//! Invariants: an epoch is made of the node's run, which is durable and unique, and a count; the next driver reads the rule after the last one has stored it.
+//! Invariant: no two drivers have the same epoch, which is made of the node's run, durable and unique, and a count.
 
-use super::driver::{Driver, Known, State, to_its_end, unavailable};
+use super::driver::{Driver, Known, State, unavailable};
 use super::leader::Seat;
 use super::member::Member;
+use super::roster::{self, Roster};
 use super::{election, replicate};
-use crate::persist;
 use crate::sites::Sites;
 use crate::term::Term;
 use atoll_model::{Catalog, ClusterId, Error, GroupOptions, Result, Site as Definition, SiteEngine, SiteId};
 use atoll_ports::site::{Branch, BranchOptions, Site};
 use atoll_protocol::Incarnation;
 use atoll_protocol::election::nomination::Policy;
-use atoll_protocol::group::{self, Epoch, Rule, Standing};
-use futures::future::try_join_all;
+use atoll_protocol::group::{self, Epoch, Rule};
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -28,13 +24,6 @@ use tokio_util::sync::CancellationToken;
 
 /// Before a driver that could not go on is followed by another.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Of the stored rule.
-const FORMAT: u32 = 1;
-
-/// The rule of a group that has begun.
-pub(crate) fn stored_rule(home: &dyn Branch, group: SiteId) -> Result<Option<Rule>> {
-    persist::read(home, "rule of a replica group", &persist::group(group), FORMAT)
-}
 
 /// What a driver has of its node.
 #[derive(Clone)]
@@ -111,17 +100,11 @@ impl Setup {
         }
     }
 
-    async fn home(&self) -> Result<Arc<dyn Branch>> {
+    pub(super) async fn home(&self) -> Result<Arc<dyn Branch>> {
         if let Some(term) = &self.node.term {
             term.links().caught_up().await?;
         }
         self.node.home.begin(BranchOptions::default()).await
-    }
-
-    async fn store_rule(&self, rule: &Rule) -> Result<()> {
-        let home = self.home().await?;
-        persist::write(&*home, &persist::group(self.group.id), FORMAT, rule)?;
-        home.commit().await.map(drop)
     }
 }
 
@@ -134,8 +117,8 @@ pub(super) struct Supervised {
     /// Who is to lead next.
     pub(super) wanted: watch::Sender<Option<SiteId>>,
     pub(super) stopped: CancellationToken,
-    /// Held while the rule is read or stored.
-    pub(super) rule: Arc<tokio::sync::Mutex<()>>,
+    /// Held while the roster is read or stored.
+    pub(super) roster: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Runs drivers until the group is stopped.
@@ -174,14 +157,7 @@ pub(super) async fn run(group: Arc<Supervised>, seat: Arc<Seat>) {
 
 /// Runs one driver until it is over.
 async fn drive(group: &Arc<Supervised>, setup: Arc<Setup>, epoch: Epoch, over: CancellationToken) -> Result<()> {
-    let stored = {
-        let _rule = group.rule.lock().await;
-        stored_rule(&*setup.home().await?, setup.group.id)?
-    };
-    let stored = match stored {
-        Some(stored) => stored,
-        None => form(group, &setup, epoch).await?,
-    };
+    let Roster { rule: stored, left } = roster::load(group, &setup, epoch).await?;
     let wanted = setup.rule();
     let members =
         stored.members.union(&wanted.members).map(|member| setup.open(*member)).collect::<Result<Vec<_>>>()?;
@@ -189,15 +165,18 @@ async fn drive(group: &Arc<Supervised>, setup: Arc<Setup>, epoch: Epoch, over: C
     let driver = Driver::new(setup, group::Driver::new(epoch, stored, wanted), members, over.clone());
     *group.driver.lock() = Ok(driver.clone());
     let mut tasks = JoinSet::new();
+    for id in left.into_iter().filter(|id| !ids.contains(id)) {
+        tasks.spawn(roster::dismiss(group.clone(), driver.clone(), id));
+    }
     for id in ids {
-        let driver = driver.clone();
+        let (group, driver) = (group.clone(), driver.clone());
         tasks.spawn(async move {
-            replicate::run(driver, id).await;
-            Ok(())
+            replicate::run(driver.clone(), id).await;
+            roster::dismiss(group, driver, id).await
         });
     }
     tasks.spawn(election::run(driver.clone(), group.wanted.subscribe()));
-    tasks.spawn(change_rule(group.clone(), driver));
+    tasks.spawn(roster::change_rule(group.clone(), driver));
     let first_failure = async {
         while let Some(ended) = tasks.join_next().await {
             ended.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))?;
@@ -205,54 +184,4 @@ async fn drive(group: &Arc<Supervised>, setup: Arc<Setup>, epoch: Epoch, over: C
         Ok(())
     };
     over.run_until_cancelled(first_failure).await.unwrap_or(Ok(()))
-}
-
-/// Gives every member of a new group an empty log.
-async fn form(group: &Arc<Supervised>, setup: &Arc<Setup>, epoch: Epoch) -> Result<Rule> {
-    let begin = async |id: &SiteId| {
-        let member = setup.open(*id)?;
-        let begun = async {
-            if !member.store.exists().await? {
-                member.store.create(epoch, Standing::Voter).await?.commit().await?;
-            }
-            Ok(())
-        };
-        begun.await.map_err(|error| member.blame(&error))
-    };
-    try_join_all(setup.members.iter().map(begin)).await?;
-    store(group, setup, setup.rule()).await?;
-    Ok(setup.rule())
-}
-
-/// Sees a change of the rule through.
-async fn change_rule(group: Arc<Supervised>, driver: Arc<Driver>) -> Result<()> {
-    loop {
-        let due = |state: &State| match state.log.rule_to_store() {
-            Some(rule) => Some(Some(rule.clone())),
-            None => (state.log.wants_batch() && state.log.committed() > 0).then_some(None),
-        };
-        let Some(rule) = driver.until(due).await else {
-            driver.barrier().await?;
-            continue;
-        };
-        store(&group, &driver.setup, rule).await?;
-        driver.change(|state| state.log.rule_stored());
-        tracing::info!(group = driver.name(), "the members and the quorum of a replica group are as it is defined");
-        return Ok(());
-    }
-}
-
-/// Stores a rule. That goes on until it is certain, or the group is stopped.
-async fn store(group: &Arc<Supervised>, setup: &Arc<Setup>, rule: Rule) -> Result<()> {
-    let (turn, stopped, setup) = (group.rule.clone().lock_owned().await, group.stopped.clone(), setup.clone());
-    to_its_end(async move {
-        let _turn = turn;
-        loop {
-            match setup.store_rule(&rule).await {
-                Err(_) if !stopped.is_cancelled() => sleep(PAUSE).await,
-                stored => return stored,
-            }
-        }
-    })
-    .await
 }

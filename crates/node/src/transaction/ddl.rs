@@ -146,7 +146,7 @@ fn missing(catalog: &Catalog, site: SiteId, error: Error) -> Error {
 }
 
 /// All copies of all fragments that Atoll has made: what it has adopted, it never purges. Of those, a replica group still has to forget that it has them.
-fn copies(catalog: &Catalog) -> impl Iterator<Item = Purge> {
+pub(super) fn copies(catalog: &Catalog) -> impl Iterator<Item = Purge> {
     let made = move |f: &Fragment| {
         let (id, sites) = (f.id, f.copies().filter(|site| !f.adopted.contains_key(site) || catalog.is_group(*site)));
         sites.map(|site| (site, id)).collect::<Vec<_>>()
@@ -182,7 +182,7 @@ impl Txn {
             self.node.sites.create(site)?;
         }
         self.try_altered_sites(&ddl.current, &next).await?;
-        self.check_groups(&ddl.current, &next).await?;
+        self.check_groups(&ddl.current, &next, &command).await?;
         let next = Arc::new(next);
         self.define_copies(&ddl.current, &next).await?;
         self.take_adopted(&ddl.current, &next, &command).await?;

@@ -3,12 +3,14 @@
 //! Invariant: a group is committed before anything is put there, as only then it has a driver; and it is committed only if it could serve.
 
 use super::Txn;
-use crate::groups::{check_definition, log_fragment, stored_rule};
+use super::ddl::copies;
+use crate::groups::{Roster, check_definition, log_fragment};
 use crate::node::Node;
 use crate::persist::Purge;
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, SiteEngine};
 use atoll_ports::cluster::Transaction as _;
 use atoll_ports::site::{BranchOptions, Isolation, ReadConsistency, Site};
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 impl Txn {
@@ -64,28 +66,55 @@ impl Txn {
         own.commit().await.map(drop)
     }
 
-    /// Looks at the members of groups that a command makes or changes, and keeps those that a group still counts on.
-    pub(super) async fn check_groups(&self, before: &Catalog, next: &Catalog) -> Result<()> {
-        let dropped = || before.sites.values().filter(|site| !next.sites.contains_key(&site.id));
-        for group in next.groups() {
-            let is_changed = before.sites.get(&group.id).is_none_or(|old| old.options != group.options);
-            if !is_changed && dropped().next().is_none() {
-                continue;
+    /// Looks at the members of groups that a command makes or changes, and keeps copies out of the way of groups whose members change.
+    pub(super) async fn check_groups(&self, before: &Catalog, next: &Catalog, command: &CatalogCommand) -> Result<()> {
+        let (CatalogCommand::CreateSite { name, .. }
+        | CatalogCommand::AlterSite { name, .. }
+        | CatalogCommand::DropSite { name }
+        | CatalogCommand::BeginMove { to: name, .. }) = command
+        else {
+            return Ok(());
+        };
+        let Some(site) = next.site(name).or(before.site(name)).filter(|_| next.groups().next().is_some()) else {
+            return Ok(());
+        };
+        let home = self.node.home_branch().await?;
+        let rosters =
+            next.groups().map(|group| Ok((group, Roster::read(&*home, group.id)?))).collect::<Result<Vec<_>>>()?;
+        home.rollback();
+        let stores = next.stored_at(site.id);
+        for (group, roster) in rosters.iter().filter(|(group, _)| group.id != site.id) {
+            let (Some(roster), members) = (roster, next.stored_at(group.id)) else { continue };
+            let mut unsettled = roster.leaving(&members);
+            match command {
+                CatalogCommand::DropSite { .. } => unsettled.retain(|site| roster.rule.members.contains(site)),
+                CatalogCommand::BeginMove { .. } => {
+                    unsettled.extend(members.iter().filter(|member| !roster.rule.members.contains(member)));
+                }
+                _ if site.engine != SiteEngine::Quorum => continue,
+                // Those that it has already do not come into the way.
+                _ => unsettled.retain(|member| !before.stored_at(site.id).contains(member)),
             }
-            let rule = stored_rule(&*self.node.home_branch().await?, group.id)?;
-            if let Some(member) = dropped().find(|site| rule.iter().any(|rule| rule.members.contains(&site.id))) {
-                let message = format!(
-                    "cannot drop site \"{}\": it is still leaving replica group \"{}\"",
-                    member.name, group.name
-                );
-                return Err(Error::new(ErrorKind::DependentObjects, message)
-                    .hint("Wait until atoll.group_members shows it no more."));
-            }
-            if is_changed {
-                check_definition(&self.node.sites, self.node.coordinator.cluster(), next, group, rule.as_ref()).await?;
+            if let Some(member) = stores.iter().find(|member| unsettled.contains(member)) {
+                let (member, group) = (before.site_name(*member), &group.name);
+                let message = format!("site \"{member}\" is still joining or leaving replica group \"{group}\"");
+                return Err(Error::new(ErrorKind::ObjectInUse, message)
+                    .hint("Try again when that is done: see atoll.group_members."));
             }
         }
-        Ok(())
+        let is_move = matches!(command, CatalogCommand::BeginMove { .. });
+        let Some((group, roster)) = rosters.iter().find(|(group, _)| group.id == site.id && !is_move) else {
+            return Ok(());
+        };
+        let (rule, kept) = (roster.as_ref().map(|roster| &roster.rule), self.kept(next));
+        check_definition(&self.node.sites, self.node.coordinator.cluster(), next, group, rule, &kept).await
+    }
+
+    /// All copies that sites have: those of the catalog, those that this transaction drops, and those that are yet to be purged.
+    fn kept(&self, next: &Catalog) -> BTreeSet<Purge> {
+        let mut kept: BTreeSet<Purge> = self.node.purges.lock().iter().map(|pending| pending.purge).collect();
+        kept.extend(copies(next).chain(copies(&self.node.definitions.load())));
+        kept
     }
 }
 

@@ -2,9 +2,9 @@
 
 use crate::rig::*;
 use crate::world::{self, list_fragment};
-use atoll_model::{CatalogCommand, ErrorKind, NewTable, SiteEngine};
+use atoll_model::{CatalogCommand, ErrorKind, NewTable, OptionChange, SiteEngine, SqlType, Value};
 use atoll_node::Node;
-use atoll_ports::cluster::Cluster;
+use atoll_ports::cluster::{Cluster, MoveOrder};
 use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_ports::verify::Verified;
 use futures::TryStreamExt as _;
@@ -159,4 +159,76 @@ fn a_driver_that_was_replaced_changes_nothing_at_postgres() -> TestResult {
 #[test]
 fn a_driver_that_was_replaced_changes_nothing_at_mariadb() -> TestResult {
     a_driver_that_was_replaced_changes_nothing(Engine::Maria)
+}
+
+fn set_members(rig: &Rig, members: &str) -> TestResult {
+    let changes = vec![OptionChange::Set("members".into(), members.into())];
+    rig.ddl(CatalogCommand::AlterSite { name: "g".into(), changes })
+}
+
+fn is_in_use(outcome: TestResult) -> bool {
+    outcome.is_err_and(|error| {
+        error.downcast_ref::<atoll_model::Error>().is_some_and(|e| e.kind() == ErrorKind::ObjectInUse)
+    })
+}
+
+/// A site keeps a fragment under its id: whoever purges the old copy there would take the new one.
+#[test]
+fn no_copy_comes_to_a_site_that_has_yet_to_give_up_the_same_fragment() -> TestResult {
+    let rig = rig(Members::Embedded)?;
+    let move_to = |site: &str| {
+        let order = MoveOrder {
+            table: "accounts".into(),
+            fragment: "accounts_g".into(),
+            from: None,
+            to: site.into(),
+            wait: true,
+        };
+        TestResult::Ok(rig.run().block_on(rig.node().move_fragment(order))?)
+    };
+    let in_time = |what: &dyn Fn() -> TestResult| {
+        (0..200).any(|_| what().inspect_err(|_| std::thread::sleep(Duration::from_millis(50))).is_ok())
+    };
+    rig.ddl(create_site("m4", None))?;
+
+    // While an older transaction is open, nothing is purged.
+    let older = rig.node().begin(patient());
+    move_to("m4")?;
+    assert!(is_in_use(set_members(&rig, "m4, m2, m3")));
+    older.rollback();
+    assert!(in_time(&|| move_to("g")));
+
+    // The change of members and the move are one transaction, so the first is not through.
+    assert!(in_time(&|| {
+        rig.run().block_on(async {
+            let (txn, changes) =
+                (rig.node().begin(patient()), vec![OptionChange::Set("members".into(), "m1, m2, m4".into())]);
+            txn.apply(CatalogCommand::AlterSite { name: "g".into(), changes }).await?;
+            let (table, fragment) = ("accounts".into(), "accounts_g".into());
+            let moved = txn.apply(CatalogCommand::BeginMove { table, fragment, from: None, to: "m3".into() }).await;
+            assert!(is_in_use(moved.map_err(Into::into)));
+            Ok(txn.commit().await.map(drop)?)
+        })
+    }));
+    assert!(in_time(&|| move_to("m3")));
+    std::thread::sleep(Duration::from_secs(2));
+    assert_eq!(rig.balances()?, [EACH; 3]);
+    Ok(())
+}
+
+#[test]
+fn keys_that_are_equal_and_not_the_same_bytes_are_one_key() -> TestResult {
+    let rig = rig(Members::Embedded)?;
+    let mut table = world::table("f", "id int key");
+    (table.sites, table.columns[0].ty) = (vec!["g".into()], SqlType::Float8);
+    rig.ddl(CatalogCommand::CreateTable(Box::new(table)))?;
+    rig.run().block_on(async {
+        let txn = rig.node().begin(patient());
+        for key in [f64::NAN, 0.0] {
+            world::insert(&*txn, "f", vec![vec![Value::Float8(key)]]).await?;
+            world::update(&*txn, "f", vec![Value::Float8(key)], vec![Value::Float8(-key)]).await?;
+        }
+        txn.commit().await
+    })?;
+    assert_members_agree(rig.run())
 }
