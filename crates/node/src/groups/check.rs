@@ -72,6 +72,11 @@ pub(crate) async fn check_definition(
                 let error = Error::new(ErrorKind::ObjectInUse, "it has another copy of one of the group's fragments");
                 return Err(error.hint("If that was moved or dropped, try again when older transactions have ended."));
             }
+            let adopted = || catalog.tables.values().flat_map(|table| &table.fragments).flat_map(|f| &f.adopted);
+            let is_ours = |table: &String| adopted().any(|(site, ours)| *site == group.id && ours == table);
+            if let Some((_, table)) = adopted().find(|(site, table)| is_other(site) && is_ours(table)) {
+                return Err(Error::new(ErrorKind::ObjectInUse, format!("its table {table} is adopted already")));
+            }
             Ok(())
         };
         trial.await.map_err(|error: Error| match error.kind() {
