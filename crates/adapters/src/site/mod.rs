@@ -7,6 +7,7 @@
 //! | `batcher` | requests that are answered together |
 //! | `owner` | marks by which a lost node's connections to databases are found |
 //! | `drift` | what is said of tables that are otherwise than their definition |
+//! | `member` | what is said of servers and tables that cannot serve a replica group |
 //! | `select` | queries as SELECT statements |
 //! | `clock`, `statistics` | what servers do not tell, or not at once |
 
@@ -22,6 +23,7 @@ mod columns;
 mod drift;
 pub mod embedded;
 mod limits;
+mod member;
 pub mod mysql;
 mod name;
 mod orders;

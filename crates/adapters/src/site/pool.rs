@@ -258,6 +258,11 @@ impl<C: Connector> Pool<C> {
         self.inner.timeout_get(&timeouts).await.ok()
     }
 
+    /// Closes the connections that nobody uses now.
+    pub(super) fn close_idle(&self) {
+        self.inner.retain(|_, _| false);
+    }
+
     /// Notes that the site is down, and has it tried until it is not.
     fn trip(&self, error: Error) -> Error {
         let mut down = self.down.lock();

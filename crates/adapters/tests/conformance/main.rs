@@ -13,6 +13,7 @@ mod locks;
 mod lost;
 mod maria;
 mod marks;
+mod members;
 mod own;
 mod queries;
 mod queries_mysql;

@@ -8,6 +8,7 @@
 //! | `system` | Atoll's own tables at the site: the ledger of prepared transactions, value locks, the copies that are there |
 //! | `layout`, `define`, `types`, `adopt`, `survey` | tables: their names, DDL, types; those that were there before |
 //! | `scan`, `lock`, `write`, `clash` | reading, locking, writing, and which value came twice |
+//! | `member` | whether the server, or a table of it, can serve a replica group |
 //! | `digest` | digests of copies |
 //! | `query`, `answer` | parts of queries as statements, and their answers |
 //! | `values` | values on the wire |
@@ -35,6 +36,7 @@ mod error;
 mod layout;
 mod link;
 mod lock;
+mod member;
 mod options;
 mod query;
 mod scan;

@@ -15,7 +15,7 @@ use super::options::MysqlOptions;
 use super::query::Statement;
 use super::system::System;
 use super::values::{Params, number, string};
-use super::{adopt, survey};
+use super::{adopt, member, survey};
 use crate::site::clock::Clock;
 use crate::site::name::SiteName;
 use crate::site::owner::Owner;
@@ -475,6 +475,14 @@ impl Site for MysqlSite {
                 self.shared.finish_elsewhere(name, verb).await
             }
         }
+    }
+
+    async fn check_member(&self) -> Result<()> {
+        self.shared.control.in_time(member::check_server(&self.shared)).await
+    }
+
+    async fn check_member_table(&self, at: &Replica) -> Result<()> {
+        self.shared.control.in_time(member::check_table(&self.shared, &*self.shared.layout(at)?)).await
     }
 
     async fn refuse(&self, lost: Lost) -> Result<()> {

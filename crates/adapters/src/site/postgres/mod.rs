@@ -7,6 +7,7 @@
 //! | `site`, `branch` | the port: what a site is, and what a transaction does there |
 //! | `layout`, `define`, `types` | tables: their names, DDL, types |
 //! | `adopt`, `survey` | tables that were there before, and whether a table is what its definition says |
+//! | `member` | whether the server, or a table of it, can serve a replica group |
 //! | `digest` | digests of copies |
 //! | `scan`, `reads`, `predicate`, `lock`, `write`, `snapshot` | reading, locking, writing |
 //! | `own` | the row that a transaction has changed last, which it need not ask for |
@@ -26,6 +27,7 @@ mod digest;
 mod error;
 mod layout;
 mod lock;
+mod member;
 mod numeric;
 mod options;
 mod own;

@@ -32,11 +32,13 @@ impl Connector {
     /// Sets what correctness rests on, whatever the server and the site's URL say, and tells the server's process. It is no option of the connection's
     /// beginning, since poolers drop those or refuse them.
     async fn settle(&self, client: &Client) -> Result<u64> {
-        // Cursors are read to their end, so the plan for all rows is the one wanted.
+        // Cursors are read to their end, so the plan for all rows is the one wanted. Every `synchronous_commit` but `off` waits for the server's disk;
+        // it is set even if it stays what it is, lest a reload of the configuration turn it off.
         let sql = format!(
             "SELECT pg_backend_pid(), set_config('standard_conforming_strings', 'on', false), \
              set_config('TimeZone', 'UTC', false), set_config('default_transaction_isolation', 'read committed', false), \
-             set_config('lock_timeout', '{}', false), set_config('cursor_tuple_fraction', '1', false)",
+             set_config('lock_timeout', '{}', false), set_config('cursor_tuple_fraction', '1', false), \
+             set_config('synchronous_commit', COALESCE(NULLIF(current_setting('synchronous_commit'), 'off'), 'local'), false)",
             BranchOptions::LOCK_TIMEOUT.as_millis()
         );
         let answer = client.simple_query(&sql).await.map_err(|e| self.site.error(&e))?;

@@ -8,7 +8,7 @@ use super::layout::{Layout, quote, table_name};
 use super::options::PostgresOptions;
 use super::pool::{self, Pool};
 use super::query::Statement;
-use super::{reads, survey};
+use super::{member, reads, survey};
 use crate::site::clock::Clock;
 use crate::site::name::SiteName;
 use crate::site::owner::Owner;
@@ -286,6 +286,14 @@ impl Site for PostgresSite {
             Err(error) if error.kind() == ErrorKind::UndefinedObject => Ok(Finished::Missing),
             Err(error) => Err(error),
         }
+    }
+
+    async fn check_member(&self) -> Result<()> {
+        self.shared.control.in_time(member::check_server(&self.shared)).await
+    }
+
+    async fn check_member_table(&self, at: &Replica) -> Result<()> {
+        self.shared.control.in_time(member::check_table(&self.shared, &*self.shared.layout(at)?)).await
     }
 
     async fn refuse(&self, lost: Lost) -> Result<()> {

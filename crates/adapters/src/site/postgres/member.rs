@@ -1,0 +1,77 @@
+//! Whether a PostgreSQL database, or an adopted table of it, can serve a replica group.
+//!
+//! Invariant: each answer takes one statement, which changes nothing and needs no privilege. `synchronous_commit` is not looked at, as Atoll's
+//! sessions never have it off by default (`pool`).
+
+use super::connection::Link;
+use super::layout::{Layout, quote};
+use super::site::Shared;
+use crate::site::member::{self, Flaw};
+use atoll_model::{Error, Result};
+use tokio_postgres::Row;
+use tokio_postgres::types::{FromSql, Type};
+
+const SERVER: &str = "SELECT pg_is_in_recovery(), current_setting('default_transaction_read_only')::bool, \
+     current_setting('fsync')::bool, session_user::text, current_database()::text, \
+     ARRAY(SELECT s.subname::text FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid \
+           WHERE s.subenabled AND d.datname = current_database() ORDER BY 1)";
+
+/// What is wrong with a table, and the statement that mends it. Its rows are also those of the tables below it; what a partition has from a table
+/// above it can only be dropped there.
+const TABLE: &str = "WITH RECURSIVE below(id) AS ( \
+         SELECT to_regclass($1)::oid UNION SELECT inhrelid FROM pg_inherits JOIN below ON inhparent = id), \
+     family(id) AS (SELECT id FROM below UNION SELECT relid::oid FROM pg_partition_ancestors(to_regclass($1))), \
+     found(what, mend, name, owner) AS ( \
+         SELECT 'it has trigger %I', 'DROP TRIGGER %I ON %s', tgname, tgrelid FROM pg_trigger \
+         WHERE tgrelid IN (TABLE family) AND NOT tgisinternal AND tgparentid = 0 \
+         UNION ALL SELECT 'it has rule %I', 'DROP RULE %I ON %s', rulename, ev_class FROM pg_rewrite \
+         WHERE ev_class = to_regclass($1) AND ev_type <> '1' \
+         UNION ALL SELECT CASE WHEN conrelid IN (TABLE family) THEN 'it has foreign key %I' \
+                               ELSE 'foreign key %I of %s refers to it' END, \
+                'ALTER TABLE %2$s DROP CONSTRAINT %1$I', conname, conrelid FROM pg_constraint \
+         WHERE contype = 'f' AND conparentid = 0 AND (conrelid IN (TABLE family) OR confrelid IN (TABLE family)) \
+         UNION ALL SELECT '%2$s is unlogged', 'ALTER TABLE %2$s SET LOGGED', relname, oid FROM pg_class \
+         WHERE oid IN (TABLE below) AND relkind = 'r' AND relpersistence = 'u') \
+     SELECT format(what, name, o.identity), format(mend, name, o.identity) \
+     FROM found, pg_identify_object('pg_class'::regclass, owner, 0) o ORDER BY what = '%2$s is unlogged', 1";
+
+/// Makes sure that the database takes writes, flushes them, and gets none from elsewhere.
+pub(super) async fn check_server(site: &Shared) -> Result<()> {
+    let rows = Link::free(&site.control).await?.query(SERVER, &[]).await?;
+    let row = rows.first().ok_or_else(|| Error::internal("a site does not tell its settings"))?;
+    let mut flaws = vec![];
+    if cell(row, 0)? {
+        flaws.push(Flaw::new("it is a standby").run("SELECT pg_promote()"));
+    }
+    if cell(row, 1)? {
+        // The setting of a role in a database overrides all others. Whoever mends it may be in a read-only session, too.
+        let (role, database) = (quote(cell(row, 3)?), quote(cell(row, 4)?));
+        flaws.push(Flaw::new("it is read-only (default_transaction_read_only)").run(format!(
+            "BEGIN READ WRITE; SET default_transaction_read_only = off; \
+             ALTER ROLE {role} IN DATABASE {database} SET default_transaction_read_only = off; COMMIT"
+        )));
+        // Sessions keep what they began with.
+        site.pool.close_idle();
+        site.control.close_idle();
+    }
+    if !cell::<bool>(row, 2)? {
+        let flaw = Flaw::new("it does not flush its commits (fsync = off)");
+        flaws.push(flaw.run("ALTER SYSTEM SET fsync = on; SELECT pg_reload_conf()").configure("fsync", "on"));
+    }
+    for name in cell::<Vec<&str>>(row, 5)?.into_iter().map(quote) {
+        let flaw = Flaw::new(format!("it replicates from another server (subscription {name})"));
+        flaws.push(flaw.run(format!("ALTER SUBSCRIPTION {name} DISABLE")));
+    }
+    member::judge_server(&site.name, &flaws)
+}
+
+/// Makes sure that a table has no triggers, rules or foreign keys, and survives a crash.
+pub(super) async fn check_table(site: &Shared, layout: &Layout) -> Result<()> {
+    let rows = Link::free(&site.control).await?.query(TABLE, &[(&layout.relation, Type::TEXT)]).await?;
+    let flaw = |row| Ok(Flaw::new(cell::<&str>(row, 0)?).run(cell::<&str>(row, 1)?));
+    member::judge_table(&site.name, &layout.relation, &rows.iter().map(flaw).collect::<Result<Vec<_>>>()?)
+}
+
+fn cell<'a, T: FromSql<'a>>(row: &'a Row, at: usize) -> Result<T> {
+    row.try_get(at).map_err(|e| Error::internal(format!("a row of a site: {e}")))
+}

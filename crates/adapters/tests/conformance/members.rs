@@ -1,0 +1,277 @@
+//! Which servers and tables can serve a replica group: what is wrong is said, and the statements of the hint mend it.
+
+use crate::faults::{Outcomes, adopted, made};
+use crate::maria::Maria;
+use crate::server::Server;
+use crate::world::{TestResult, begin, failure, insert, mysql, postgres};
+use atoll_e2e::server::{PostgreSql, Server as _};
+use atoll_e2e::standby::Standby;
+use atoll_model::{ErrorKind, Result, SqlType};
+use atoll_ports::site::{BranchOptions, Isolation};
+use std::time::{Duration, Instant};
+
+/// Makes sure that it is a refusal for exactly these reasons, and gives the statements of its hint.
+#[track_caller]
+fn refused(outcome: Result<()>, reasons: &[&str]) -> String {
+    let error = outcome.expect_err(reasons[0]);
+    assert_eq!(error.kind(), ErrorKind::NotInPrerequisiteState, "{error:?}");
+    let (refusal, told) = error.message().split_once(": ").expect("it has reasons");
+    assert!(refusal.contains("site \"site1\""), "{error}");
+    assert_eq!(told, reasons.join("; "));
+    let statements = error.hint_text().and_then(|hint| hint.lines().next()?.strip_prefix("Run at that server: "));
+    statements.expect("the hint has statements").to_owned()
+}
+
+/// Waits for what a server does in the background.
+async fn soon(done: impl AsyncFn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while !done().await {
+        assert!(Instant::now() < deadline, "it does not happen");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn postgres_servers() -> TestResult {
+    let mut server = Server::start().await?;
+    server.run("postgres", "CREATE ROLE \"plain one\" LOGIN PASSWORD 's3cret'").await?;
+    let database = server.database().await?;
+    let url = server.url(&database).replace("postgres:s3cret", "plain%20one:s3cret");
+    let site = postgres(1, &url, &[])?;
+    let mend = refused(site.check_member().await, &["it does not flush its commits (fsync = off)"]);
+    assert!(mend.contains("ALTER SYSTEM SET fsync = on"), "{mend}");
+    server.crash();
+    assert_eq!(failure(site.check_member().await), Some(ErrorKind::SiteUnavailable));
+    server.settings.push("fsync=on".into());
+    server.start_again().await?;
+    soon(async || site.check_member().await.is_ok()).await;
+
+    // Of another database, it does not matter.
+    let subscribe = format!(
+        "CREATE SUBSCRIPTION \"a feed\" CONNECTION '{}' PUBLICATION p WITH (connect = false); \
+         ALTER SUBSCRIPTION \"a feed\" ENABLE",
+        server.url("postgres")
+    );
+    server.run("postgres", &subscribe).await?;
+    site.check_member().await?;
+    server.run(&database, &subscribe).await?;
+    server.run("postgres", &format!("ALTER DATABASE {database} SET default_transaction_read_only = on")).await?;
+    let site = postgres(1, &url, &[])?;
+    let reasons = [
+        "it is read-only (default_transaction_read_only)",
+        "it replicates from another server (subscription \"a feed\")",
+    ];
+    let mend = refused(site.check_member().await, &reasons);
+    server.run(&database, &mend).await?;
+    Ok(site.check_member().await?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn postgres_standby() -> TestResult {
+    let primary = PostgreSql::start();
+    let standby = Standby::of(&primary);
+    let site = postgres(1, &format!("postgres://postgres@{}/postgres", standby.address()), &[])?;
+    let unflushed = "it does not flush its commits (fsync = off)";
+    let mend = refused(site.check_member().await, &["it is a standby", unflushed]);
+    assert!(mend.starts_with("SELECT pg_promote();"), "{mend}");
+    standby.promote();
+    refused(site.check_member().await, &[unflushed]);
+    Ok(())
+}
+
+/// Commits wait for the disk whatever the server's default is, or becomes; a default that waits for more is kept.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn postgres_commits_are_flushed() -> TestResult {
+    let server = Server::start().await?;
+    let at = made(&postgres(1, &server.url("postgres"), &[])?, 0).await?;
+    let table = format!("atoll.f{}", at.fragment);
+    let noting = format!("ALTER TABLE {table} ADD noted text DEFAULT current_setting('synchronous_commit')");
+    server.run("postgres", &noting).await?;
+    let set = async |value: &str| {
+        server.run("postgres", &format!("ALTER SYSTEM SET synchronous_commit = {value}")).await?;
+        server.run("postgres", "SELECT pg_reload_conf()").await?;
+        let is_set = format!("SELECT (current_setting('synchronous_commit') = '{value}')::int::bigint");
+        soon(async || server.number("postgres", &is_set).await.is_ok_and(|is| is == 1)).await;
+        TestResult::Ok(())
+    };
+    let cases =
+        [("off", true, "local"), ("on", true, "on"), ("remote_apply", true, "remote_apply"), ("on", false, "off")];
+    for (id, (default, synchronous_commit, used)) in (1..).zip(cases) {
+        set(default).await?;
+        let site = postgres(1, &server.url("postgres"), &[("pool_size", "1")])?;
+        begin(&site, Isolation::ReadCommitted).await?.take_snapshot().await?;
+        set("off").await?;
+        let branch = site.begin(BranchOptions { synchronous_commit, ..BranchOptions::default() }).await?;
+        branch.apply(&at, vec![insert(id, &format!("{id}@x"), 1)]).await?;
+        branch.commit().await?;
+        let noted = format!("SELECT count(*) FROM {table} WHERE id = {id} AND noted = '{used}'");
+        assert_eq!(server.number("postgres", &noted).await?, 1, "{default}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn postgres_tables() -> TestResult {
+    let server = Server::start().await?;
+    let sql = "CREATE ROLE plain LOGIN PASSWORD 's3cret'; \
+        CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'; \
+        CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE \"it's\" (id int PRIMARY KEY, x int); \
+        CREATE TABLE \"It's\" (id int PRIMARY KEY, x int CONSTRAINT up REFERENCES parent); \
+        CREATE SCHEMA other; CREATE TABLE other.child (id int CONSTRAINT down REFERENCES \"It's\"); \
+        CREATE TRIGGER \"100%s\" BEFORE INSERT ON \"It's\" FOR EACH ROW EXECUTE FUNCTION f(); \
+        CREATE RULE quiet AS ON DELETE TO \"It's\" DO INSTEAD NOTHING; \
+        CREATE TABLE whole (id int PRIMARY KEY, x int) PARTITION BY RANGE (id); \
+        CREATE UNLOGGED TABLE part PARTITION OF whole DEFAULT; \
+        CREATE TRIGGER above BEFORE INSERT ON whole FOR EACH ROW EXECUTE FUNCTION f(); \
+        CREATE TRIGGER below BEFORE INSERT ON part FOR EACH ROW EXECUTE FUNCTION f()";
+    server.run("postgres", sql).await?;
+    let site = postgres(1, &server.url("postgres").replace("postgres:s3cret", "plain:s3cret"), &[])?;
+    let check = async |name| site.check_member_table(&adopted(site.id(), name, SqlType::Int4)).await;
+    check("public.it's").await?;
+    check("public.missing").await?;
+    let reasons = [
+        "foreign key down of other.child refers to it",
+        "it has foreign key up",
+        "it has rule quiet",
+        "it has trigger \"100%s\"",
+    ];
+    server.run("postgres", &refused(check("public.It's").await, &reasons)).await?;
+    check("public.It's").await?;
+    let reasons = ["it has trigger above", "it has trigger below", "public.part is unlogged"];
+    refused(check("public.part").await, &reasons);
+    server.run("postgres", &refused(check("public.whole").await, &reasons)).await?;
+    Ok(check("public.whole").await?)
+}
+
+/// How a user gets there who has these privileges and no others.
+async fn user(server: &Maria, name: &str, privileges: &str) -> Outcomes<String> {
+    let sql = format!("CREATE USER {name}@'%' IDENTIFIED BY 's3cret'; GRANT {privileges} TO {name}@'%'");
+    server.run("app", &sql).await?;
+    Ok(server.url("app").replace("app:", &format!("{name}:")))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mysql_servers() -> TestResult {
+    let server = Maria::start_with(&["log-bin=log"]).await?;
+    let is_mysql = server.server.is_mysql();
+    let site = mysql(1, &server.url("app"), &[])?;
+    let reasons = [
+        "it does not flush its commits (innodb_flush_log_at_trx_commit = 2)",
+        "it does not flush its commits (sync_binlog = 0)",
+    ];
+    server.run("app", &refused(site.check_member().await, &reasons)).await?;
+    site.check_member().await?;
+
+    let of_sessions = if is_mysql { "transaction_read_only" } else { "tx_read_only" };
+    for name in ["read_only", of_sessions] {
+        server.run("app", &format!("SET GLOBAL {name} = ON")).await?;
+        let site = mysql(1, &server.url("app"), &[])?;
+        server.run("app", &refused(site.check_member().await, &[&format!("it is read-only ({name})")])).await?;
+        site.check_member().await?;
+        if name == of_sessions {
+            made(&site, 1).await?;
+        }
+    }
+    if is_mysql {
+        server.run("app", "SET GLOBAL super_read_only = ON").await?;
+        let reasons = ["it is read-only (super_read_only)", "it is read-only (read_only)"];
+        server.run("app", &refused(site.check_member().await, &reasons)).await?;
+        let group = "INSTALL PLUGIN group_replication SONAME 'group_replication.so'; \
+                     SET GLOBAL group_replication_group_name = '8a94f357-aab4-11df-86ab-c80aa9429562'";
+        server.run("app", group).await?;
+        server.run("app", &refused(site.check_member().await, &["it is set up for Group Replication"])).await?;
+    } else {
+        server.run("app", "SET GLOBAL innodb_flush_log_at_trx_commit = 3, GLOBAL sync_binlog = 0").await?;
+    }
+    Ok(site.check_member().await?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mysql_replicas() -> TestResult {
+    let flushing = ["innodb-flush-log-at-trx-commit=1", "sync-binlog=1", "log-bin=log"];
+    let primary = Maria::start_with(&[&flushing[..], &["server-id=1"]].concat()).await?;
+    let replica = Maria::start_with(&[&flushing[..], &["server-id=2"]].concat()).await?;
+    let is_mysql = replica.server.is_mysql();
+    let site = mysql(1, &replica.url("app"), &[])?;
+    let plain = mysql(1, &user(&replica, "plain", "ALL ON app.*").await?, &[])?;
+    if is_mysql {
+        let reasons = ["its user may not see whether it replicates from another server"];
+        replica.run("app", &refused(plain.check_member().await, &reasons)).await?;
+    }
+    plain.check_member().await?;
+
+    let port = primary.server.address().port();
+    let source = format!("it replicates from 127.0.0.1:{port}");
+    for (n, name) in ["", "named"].into_iter().enumerate() {
+        primary.run("app", if is_mysql { "RESET BINARY LOGS AND GTIDS" } else { "RESET MASTER" }).await?;
+        let (follow, start) = match is_mysql {
+            true => (
+                format!(
+                    "CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {port}, SOURCE_USER = 'app', \
+                     SOURCE_PASSWORD = 's3cret', GET_SOURCE_PUBLIC_KEY = 1 FOR CHANNEL '{name}'"
+                ),
+                "START REPLICA",
+            ),
+            false => (
+                format!(
+                    "CHANGE MASTER '{name}' TO MASTER_HOST = '127.0.0.1', MASTER_PORT = {port}, MASTER_USER = 'app', \
+                     MASTER_PASSWORD = 's3cret', MASTER_USE_GTID = no"
+                ),
+                "START ALL REPLICAS",
+            ),
+        };
+        // It would start with the server.
+        replica.run("app", &follow).await?;
+        refused(site.check_member().await, &[&source]);
+
+        replica.run("app", start).await?;
+        primary.run("app", &format!("CREATE TABLE t{n} (id int PRIMARY KEY)")).await?;
+        soon(async || replica.number("app", &format!("SELECT COUNT(*) FROM t{n}")).await.is_ok()).await;
+        let seen = if is_mysql { &source } else { "it replicates from another server" };
+        let blindly = refused(plain.check_member().await, &[seen]);
+        let mend = refused(site.check_member().await, &[&source]);
+        // To have replicas does no harm.
+        mysql(1, &primary.url("app"), &[])?.check_member().await?;
+        // Without the privilege, MariaDB does not tell what its connections are called.
+        replica.run("app", if name.is_empty() { &mend } else { &blindly }).await?;
+        if !is_mysql && !name.is_empty() {
+            replica.run("app", &refused(plain.check_member().await, &[&source])).await?;
+        }
+        site.check_member().await?;
+        plain.check_member().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mysql_tables() -> TestResult {
+    let server = Maria::start().await?;
+    let sql = "CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE `it's` (id int PRIMARY KEY, x int); \
+        CREATE TABLE `It's` (id int PRIMARY KEY, x int, CONSTRAINT up FOREIGN KEY (x) REFERENCES parent (id)); \
+        CREATE DATABASE other; CREATE TABLE other.child (id int, CONSTRAINT down FOREIGN KEY (id) REFERENCES app.`It's` (id)); \
+        CREATE TRIGGER `a``b` BEFORE INSERT ON `It's` FOR EACH ROW SET NEW.x = 1";
+    server.run("app", sql).await?;
+    let check = async |url: &str, name| {
+        let site = mysql(1, url, &[])?;
+        site.check_member_table(&adopted(site.id(), name, SqlType::Int4)).await
+    };
+    let url = server.url("app");
+    check(&url, "it's").await?;
+    check(&url, "missing").await?;
+    let reasons =
+        ["it has trigger `a``b`", "it has foreign key `up`", "foreign key `down` of `other`.`child` refers to it"];
+
+    let owner = user(&server, "owner", "ALL ON `a_p`.*").await?;
+    refused(check(&owner, "It's").await, &reasons[..2]);
+    let writer = user(&server, "writer", "SELECT, INSERT, UPDATE, DELETE ON app.*").await?;
+    if server.server.is_mysql() {
+        let unseen = ["its user may not see whether it has triggers"];
+        server.run("app", &refused(check(&writer, "it's").await, &unseen)).await?;
+        check(&writer, "it's").await?;
+    } else {
+        refused(check(&writer, "It's").await, &reasons[..2]);
+    }
+
+    server.run("app", &refused(check(&url, "It's").await, &reasons)).await?;
+    Ok(check(&url, "It's").await?)
+}
