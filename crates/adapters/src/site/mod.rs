@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `limits`, `name`, `pool` | options, messages and connections of servers |
 //! | `orders`, `predicate`, `changes`, `columns` | a table's orders, conditions on them, sorted changes, Arrow columns |
+//! | `branch`, `locks` | the state of a transaction at a database, its savepoints and its value locks |
+//! | `definitions` | the changes of tables that no database takes |
 //! | `batcher` | requests that are answered together |
 //! | `owner` | marks by which a lost node's connections to databases are found |
 //! | `drift` | what is said of tables that are otherwise than their definition |
@@ -17,12 +19,15 @@ use atoll_ports::site::{ParticipantId, Site};
 use std::sync::Arc;
 
 mod batcher;
+mod branch;
 mod changes;
 mod clock;
 mod columns;
+mod definitions;
 mod drift;
 pub mod embedded;
 mod limits;
+mod locks;
 mod member;
 pub mod mysql;
 mod name;

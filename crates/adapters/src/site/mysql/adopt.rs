@@ -9,8 +9,8 @@ use super::survey::{COLUMNS, declared, is_made_there};
 use super::types::{self, Declared};
 use super::values::{Params, decode, number, string};
 use crate::site::predicate::Condition;
-use crate::site::{drift, orders};
-use atoll_model::{Error, ErrorKind, Result, Value};
+use crate::site::{definitions, drift, orders};
+use atoll_model::{Result, Value};
 use atoll_ports::site::{Belonging, Drift, Misplaced};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -162,12 +162,7 @@ pub(super) async fn inspect(inner: &Arc<Inner>, layout: &Layout) -> Result<()> {
     let own = layout.schema == inner.site.options.schema && is_own(&layout.name);
     if own || !plain {
         let why = if plain { "Its name is one of Atoll's own tables." } else { "It is no table of the engine InnoDB." };
-        let (relation, site) = (&layout.relation, &inner.site.name.0);
-        return inner.noting_failure(Err(Error::new(
-            ErrorKind::WrongObjectType,
-            format!("{relation} at site \"{site}\" cannot be adopted"),
-        )
-        .detail(why)));
+        return inner.noting_failure(Err(definitions::not_adoptable(&layout.relation, &inner.site.name, why)));
     }
     check(inner, &link, layout).await
 }

@@ -20,6 +20,8 @@ use super::query::Statement;
 use super::seen::Seen;
 use super::site::Shared;
 use super::{adopt, answer, digest, lock, scan, write};
+use crate::site::branch::{Phase, State, lost_commit, may_write};
+use crate::site::locks::Claims;
 use async_trait::async_trait;
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Row, Table, Timestamp, Value};
 use atoll_ports::digest::Digest;
@@ -33,40 +35,11 @@ use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 
-/// What the transaction at the server is for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Phase {
-    /// There is none.
-    Idle,
-    /// One statement's reads in `ReadCommitted`.
-    Reading,
-    /// Everything.
-    Writing,
-}
-
-struct Savepoint {
-    /// The server knows it.
-    sent: bool,
-    /// Something had been written by then.
-    wrote: bool,
-}
-
-struct State {
-    link: Option<Arc<Link>>,
-    phase: Phase,
-    /// A new statement has begun since the reading transaction.
-    stale: bool,
+/// What is kept of a branch's reads.
+#[derive(Default)]
+struct Reads {
     /// The transaction has read something at a level that has one snapshot.
     viewed: bool,
-    savepoints: Vec<Savepoint>,
-    /// A savepoint that the server has to return to before anything else.
-    back_to: Option<usize>,
-    wrote: bool,
-    locked: bool,
-    /// The first failure, after which only a rollback is possible.
-    failed: Option<Error>,
-    ended: bool,
-    snapshot: Timestamp,
 }
 
 /// How a scan reads.
@@ -84,11 +57,11 @@ pub(super) enum Reading {
 pub(super) struct Inner {
     pub(super) site: Arc<Shared>,
     pub(super) options: BranchOptions,
-    state: Mutex<State>,
+    state: Mutex<State<Link, Reads>>,
     /// Held while a transaction is begun or ended, so that there is one of them.
     turn: tokio::sync::Mutex<()>,
     /// What is locked by value.
-    pub(super) claims: Mutex<lock::Claims>,
+    pub(super) claims: Claims,
     /// What the statement has seen, in `ReadCommitted`.
     pub(super) seen: Mutex<Seen>,
     /// Scans that have to be done before something is written.
@@ -104,26 +77,13 @@ pub(super) struct MysqlBranch(Arc<Inner>);
 
 impl MysqlBranch {
     pub(super) fn new(site: Arc<Shared>, options: BranchOptions) -> Self {
-        let snapshot = site.clock();
-        let state = State {
-            link: None,
-            phase: Phase::Idle,
-            stale: false,
-            viewed: false,
-            savepoints: vec![],
-            back_to: None,
-            wrote: false,
-            locked: false,
-            failed: None,
-            ended: false,
-            snapshot,
-        };
+        let state = State::new(site.clock());
         MysqlBranch(Arc::new(Inner {
             site,
             options,
             state: Mutex::new(state),
             turn: tokio::sync::Mutex::default(),
-            claims: Mutex::default(),
+            claims: Claims::default(),
             seen: Mutex::default(),
             scans: Mutex::default(),
             leftovers: Mutex::default(),
@@ -142,11 +102,11 @@ impl Inner {
     /// A transaction to read these copies in, and how.
     pub(super) async fn reader(&self, layouts: &[&Layout]) -> Result<(Arc<Link>, Reading)> {
         let _turn = self.turn.lock().await;
-        self.check()?;
+        self.state.lock().check()?;
         let phase = self.state.lock().phase;
         if self.options.isolation != Isolation::ReadCommitted {
             let link = self.writing().await?;
-            self.state.lock().viewed = true;
+            self.state.lock().reads.viewed = true;
             layouts.iter().for_each(|layout| self.touch(layout));
             let reading = if self.options.read_only { Reading::Portions } else { Reading::PortionsBeforeWrites };
             return Ok((link, reading));
@@ -162,7 +122,7 @@ impl Inner {
     /// A transaction to lock and write in.
     pub(super) async fn writer(&self) -> Result<Arc<Link>> {
         let _turn = self.turn.lock().await;
-        self.check()?;
+        self.state.lock().check()?;
         self.site.ensure().await?;
         self.state.lock().locked = true;
         self.writing().await
@@ -170,14 +130,14 @@ impl Inner {
 
     async fn take_snapshot(&self) -> Result<()> {
         let turn = self.turn.lock().await;
-        self.check()?;
+        self.state.lock().check()?;
         let phase = self.state.lock().phase;
         let link = match self.options.isolation {
             Isolation::ReadCommitted if phase == Phase::Writing && !self.options.read_only => return Ok(()),
             Isolation::ReadCommitted if phase != Phase::Writing => self.reading().await?,
             _ => self.writing().await?,
         };
-        self.state.lock().viewed = true;
+        self.state.lock().reads.viewed = true;
         drop(turn);
         if link.kind == Kind::Reading {
             return self.noting_failure(link.flush().await);
@@ -188,20 +148,8 @@ impl Inner {
         self.noting_failure(link.text(&sql).await).map(|_| ())
     }
 
-    fn check(&self) -> Result<()> {
-        let state = self.state.lock();
-        if state.ended {
-            return Err(Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended"));
-        }
-        // Several scans of a statement share the branch, and its client hears of any: so each of them says what is wrong.
-        state.failed.clone().map_or(Ok(()), Err)
-    }
-
     async fn reading(&self) -> Result<Arc<Link>> {
-        let (link, stale) = {
-            let mut state = self.state.lock();
-            (state.link.take(), std::mem::take(&mut state.stale))
-        };
+        let (link, stale) = self.state.lock().take_reading();
         let link = match link {
             Some(link) if !stale => link,
             // Scans of an earlier statement may still need theirs.
@@ -211,10 +159,7 @@ impl Inner {
             }
             _ => self.link(Kind::Reading, SNAPSHOT).await?,
         };
-        let mut state = self.state.lock();
-        state.phase = Phase::Reading;
-        state.link = Some(link.clone());
-        Ok(link)
+        Ok(self.state.lock().read_in(link))
     }
 
     async fn link(&self, kind: Kind, begin: &str) -> Result<Arc<Link>> {
@@ -223,25 +168,16 @@ impl Inner {
     }
 
     async fn writing(&self) -> Result<Arc<Link>> {
-        let (link, phase) = {
-            let state = self.state.lock();
-            (state.link.clone(), state.phase)
-        };
-        let link = match (phase, link) {
-            (Phase::Writing, Some(link)) => link,
-            (_, reading) => {
-                drop(reading);
+        let begun = self.state.lock().writing().cloned();
+        let link = match begun {
+            Some(link) => link,
+            None => {
                 let link = self.begin_writing().await?;
-                let mut state = self.state.lock();
-                state.phase = Phase::Writing;
-                state.back_to = None;
-                state.savepoints.iter_mut().for_each(|s| s.sent = false);
-                state.link = Some(link.clone());
-                link
+                self.state.lock().write_in(link)
             }
         };
         let commands = self.state.lock().outstanding();
-        if !commands.is_empty() {
+        if let Some(commands) = commands {
             link.queue(&commands);
         }
         Ok(link)
@@ -284,10 +220,7 @@ impl Inner {
 
     /// Notes a failure: nothing but a rollback can follow. Where the server only says that there was one before, that is told.
     pub(super) fn noting_failure<T>(&self, outcome: Result<T>) -> Result<T> {
-        outcome.map_err(|error| {
-            let first = self.state.lock().failed.get_or_insert_with(|| error.clone()).clone();
-            if error.kind() == ErrorKind::InFailedTransaction { first } else { error }
-        })
+        outcome.map_err(|error| self.state.lock().fail(error))
     }
 
     /// Whether what is read has to be locked.
@@ -297,7 +230,7 @@ impl Inner {
 
     /// Whether the transaction has read at a level that has one snapshot.
     pub(super) fn has_viewed(&self) -> bool {
-        self.state.lock().viewed && self.options.isolation != Isolation::ReadCommitted
+        self.state.lock().reads.viewed && self.options.isolation != Isolation::ReadCommitted
     }
 
     /// A scan that may not see what is written from now on.
@@ -309,12 +242,7 @@ impl Inner {
 
     /// Whether writing is allowed; from here on the branch has written.
     pub(super) async fn writes(&self, table: &Table) -> Result<()> {
-        if self.options.read_only {
-            return Err(Error::new(
-                ErrorKind::ReadOnlyTransaction,
-                format!("cannot write to \"{}\" in a read-only transaction", table.name),
-            ));
-        }
+        may_write(&self.options, table)?;
         let scans = std::mem::take(&mut *self.scans.lock());
         for scan in scans.iter().filter_map(Weak::upgrade) {
             scan.read_to_the_end().await?;
@@ -325,11 +253,7 @@ impl Inner {
 
     /// Rolls back, unless the transaction has ended.
     fn end(&self) {
-        let link = {
-            let mut state = self.state.lock();
-            state.ended = true;
-            state.link.take()
-        };
+        let link = self.state.lock().end();
         self.seen.lock().undone();
         if let Some(link) = link {
             link.rollback();
@@ -341,10 +265,9 @@ impl Inner {
     /// Takes the transaction out to be ended with a command; `None`: there is nothing to be ended.
     async fn last(&self, always: bool) -> Result<Option<Arc<Link>>> {
         let _turn = self.turn.lock().await;
-        let outcome = self.check();
         let mut state = self.state.lock();
-        state.ended = true;
-        let link = state.link.take();
+        let outcome = state.check();
+        let link = state.end();
         self.seen.lock().undone();
         if let Err(error) = outcome {
             if let Some(link) = link {
@@ -362,7 +285,7 @@ impl Inner {
         // The last savepoints need not reach the server any more, but a return to one must.
         let commands = state.outstanding();
         drop(state);
-        if !commands.is_empty() {
+        if let Some(commands) = commands {
             link.queue(&commands);
         }
         Ok(Some(link))
@@ -381,21 +304,6 @@ impl Inner {
             }
         }
         outcome.map(|()| xid.clone())
-    }
-}
-
-impl State {
-    /// What the server has to be told of savepoints first.
-    fn outstanding(&mut self) -> String {
-        let mut commands = vec![];
-        if let Some(at) = self.back_to.take() {
-            commands.push(format!("ROLLBACK TO SAVEPOINT s{at}"));
-        }
-        for (at, savepoint) in self.savepoints.iter_mut().enumerate().filter(|(_, s)| !s.sent) {
-            commands.push(format!("SAVEPOINT s{at}"));
-            savepoint.sent = true;
-        }
-        commands.join("; ")
     }
 }
 
@@ -482,8 +390,7 @@ impl Branch for MysqlBranch {
     }
 
     fn lock_owner(&self) -> u64 {
-        let state = self.0.state.lock();
-        state.link.as_ref().filter(|_| state.phase == Phase::Writing).map_or(0, |link| link.id.into())
+        self.0.state.lock().writing().map_or(0, |link| link.id.into())
     }
 
     fn blocked_by(&self) -> Vec<u64> {
@@ -491,32 +398,15 @@ impl Branch for MysqlBranch {
     }
 
     fn savepoint(&self) -> u64 {
-        let mut state = self.0.state.lock();
-        let wrote = state.wrote;
-        state.savepoints.push(Savepoint { sent: false, wrote });
-        state.savepoints.len() as u64 - 1
+        self.0.state.lock().savepoint()
     }
 
     fn rollback_to(&self, savepoint: u64) {
-        let mut state = self.0.state.lock();
-        let Ok(at) = usize::try_from(savepoint) else { return };
-        let Some(Savepoint { sent, wrote }) = state.savepoints.get(at) else { return };
-        let (sent, wrote) = (*sent, *wrote);
-        state.savepoints.truncate(at + 1);
-        state.wrote = wrote;
-        if state.phase == Phase::Writing {
-            if sent {
-                state.back_to = Some(at);
-            }
-        } else if state.failed.is_some() {
-            state.phase = Phase::Idle;
-            state.link = None;
+        if self.0.state.lock().rollback_to(savepoint).is_none() {
+            return;
         }
-        state.failed = None;
-        drop(state);
         self.0.seen.lock().undone();
-        // Which values the server has forgotten to be locked is not worth knowing.
-        self.0.claims.lock().clear();
+        self.0.claims.forget();
     }
 
     fn has_writes(&self) -> bool {
@@ -524,9 +414,7 @@ impl Branch for MysqlBranch {
     }
 
     fn has_locks(&self) -> bool {
-        let state = self.0.state.lock();
-        // What failed to begin a transaction that locks has locked nothing.
-        state.wrote || state.locked && state.phase == Phase::Writing
+        self.0.state.lock().has_locks()
     }
 
     async fn commit(&self) -> Result<Timestamp> {
@@ -539,12 +427,7 @@ impl Branch for MysqlBranch {
                 leftovers.clear(&inner.site).await;
                 Ok(inner.site.clock())
             }
-            Err(error) if error.kind() == ErrorKind::SiteUnavailable => Err(Error::new(
-                ErrorKind::StatementCompletionUnknown,
-                format!("site \"{}\" was lost during a commit, whose outcome is not known", inner.site.name.0),
-            )
-            .hint("Look at the data before trying again.")
-            .indeterminate()),
+            Err(error) if error.kind() == ErrorKind::SiteUnavailable => Err(lost_commit(&inner.site.name)),
             Err(error) => Err(error),
         }
     }

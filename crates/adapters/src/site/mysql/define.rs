@@ -24,6 +24,7 @@ use super::link::Link;
 use super::site::Shared;
 use super::types;
 use super::values::string;
+use crate::site::definitions;
 use atoll_model::{Error, ErrorKind, FragmentId, Index, IndexId, Result, Table, text};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -119,11 +120,7 @@ async fn drop_index(site: &Shared, spare: &Spare) -> Result<()> {
 /// Makes the copy's table, or lets it follow the definition.
 pub(super) async fn define(inner: &Arc<Inner>, layout: &Layout, before: Option<&Table>) -> Result<()> {
     if layout.adopted {
-        if before.is_some_and(|before| !same_shape(before, &layout.table)) {
-            return Err(Error::unsupported(format!("a change of table \"{}\" is not supported", layout.table.name))
-                .detail(format!("A fragment of it is the adopted table {}.", layout.relation))
-                .hint("Change that table at its site, then drop and adopt it again."));
-        }
+        definitions::keep_adopted(&layout.relation, before, &layout.table)?;
         return adopt::inspect(inner, layout).await;
     }
     inner.forget_reads();
@@ -209,8 +206,7 @@ fn create(layout: &Layout, link: &Link) -> Result<String> {
         parts.push(format!("{} {ty} {null} COMMENT {}", layout.column(at), literal(&column.name)));
     }
     parts.push(format!("PRIMARY KEY ({})", layout.list(&layout.key)));
-    let fragment = table.fragments.iter().find(|f| f.id == layout.fragment).map_or("", |f| f.name.as_str());
-    let comment = literal(&format!("Atoll: fragment {fragment} of table {}", table.name));
+    let comment = literal(&definitions::comment(table, layout.fragment));
     Ok(format!(
         "CREATE TABLE {} ({}) ENGINE=InnoDB ROW_FORMAT=DYNAMIC COMMENT={comment}",
         layout.relation,
@@ -218,36 +214,22 @@ fn create(layout: &Layout, link: &Link) -> Result<String> {
     ))
 }
 
-/// A new copy has no rows: a table that has some is another one's, of another Atoll with the same ids.
+/// Makes sure that the table of a new copy has no rows.
 async fn check_empty(inner: &Inner, link: &Link, layout: &Layout) -> Result<()> {
     let sql = format!("SELECT 1 FROM {} LIMIT 1 {}", layout.relation, link.flavor.shared());
     if link.text(&sql).await?.is_empty() {
         return Ok(());
     }
-    Err(Error::new(
-        ErrorKind::DuplicateTable,
-        format!("table {} at site \"{}\" holds rows already", layout.relation, inner.site.name.0),
-    )
-    .hint("Is it used by another Atoll? Give each its own with the site's option \"schema\"."))
+    Err(definitions::holds_rows(&layout.relation, &inner.site.name))
 }
 
 /// Lets the table follow the definition; what goes, goes after the commit.
 async fn alter(inner: &Inner, link: &Link, layout: &Layout, before: &Table) -> Result<()> {
     let table = &layout.table;
-    let kept = |id| before.columns.iter().find(|c| c.id == id);
-    if let Some(column) = table.columns.iter().find(|c| kept(c.id).is_some_and(|old| old.ty != c.ty)) {
-        return Err(Error::unsupported(format!(
-            "changing the type of column \"{}\" at a site is not supported",
-            column.name
-        )));
-    }
-    if before.key != table.key {
-        return Err(Error::unsupported(format!(
-            "changing the key of table \"{}\" at a site is not supported",
-            table.name
-        )));
-    }
-    let added: Vec<usize> = (0..table.columns.len()).filter(|at| kept(table.columns[*at].id).is_none()).collect();
+    definitions::keep_types(before, table)?;
+    definitions::keep_key(before, table)?;
+    let added: Vec<usize> =
+        (0..table.columns.len()).filter(|at| before.position(table.columns[*at].id).is_none()).collect();
     if !added.is_empty() {
         let found = adopt::columns(link, layout).await?;
         let mut actions = vec![];
@@ -295,15 +277,7 @@ fn characters(text: &str) -> String {
 
 /// Fills a new index from the rows that are there.
 pub(super) async fn build_index(inner: &Arc<Inner>, layout: &Layout, index: IndexId) -> Result<()> {
-    let definition = layout
-        .table
-        .index(index)
-        .ok_or_else(|| Error::internal(format!("table \"{}\" has no such index", layout.table.name)))?;
-    if layout.adopted {
-        return Err(Error::unsupported(format!("a new index on table \"{}\" is not supported", layout.table.name))
-            .detail(format!("A fragment of it is the adopted table {}.", layout.relation))
-            .hint("Create the index at its site, then drop and adopt the table again."));
-    }
+    let definition = definitions::new_index(&layout.table, index, layout.adopted.then_some(&layout.relation))?;
     inner.forget_reads();
     let link = inner.writer().await?;
     inner.writes(&layout.table).await?;
@@ -392,12 +366,6 @@ async fn drop_left_indexes(inner: &Inner, layout: &Layout) -> Result<()> {
         return Ok(());
     }
     execute(inner, layout, &format!("ALTER TABLE {} {}", layout.relation, actions.join(", "))).await
-}
-
-fn same_shape(a: &Table, b: &Table) -> bool {
-    let columns =
-        |t: &Table| -> Vec<_> { t.columns.iter().map(|c| (c.id, c.name.clone(), c.ty.clone(), c.not_null)).collect() };
-    columns(a) == columns(b) && a.key == b.key && b.indexes.iter().all(|i| a.index(i.id).is_some())
 }
 
 /// Whether the columns are exactly those that Atoll would declare.

@@ -6,7 +6,7 @@
 //!
 //! Uniqueness within a copy is the business of the server's index, and value locks only spare those who have looked before a surprise;
 //! uniqueness over fragments rests on them. A transaction that brings very many values would lock very many numbers: beyond
-//! [`MAX_CLAIMS`] it takes none for an order that is unique within the copy, and the lock of the whole order for another one, of which
+//! a bound ([`locks`]) it takes none for an order that is unique within the copy, and the lock of the whole order for another one, of which
 //! everybody who locks a value of such an order holds a share. So, of an order that a copy confines, a row may turn up after
 //! `find_unique` has found none, if a bulk load brings it: inserting it then fails with 23505.
 //!
@@ -20,33 +20,14 @@ use super::seen::{Before, key_number, number_of};
 use super::site::numbers;
 use super::system::{ORDERS, VALUES};
 use super::values::{Params, decode_row};
-use crate::site::orders;
+use crate::site::{locks, orders};
 use atoll_model::{Error, ErrorKind, IndexId, Result, Row, SqlType, Value, hash_values};
 use atoll_ports::site::{Isolation, LockMode, LockWait, LockedRow};
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-
-/// Value locks of one transaction.
-const MAX_CLAIMS: usize = 256;
 
 /// Keys in one statement.
 const KEYS: usize = 500;
-
-/// Value locks that a transaction has.
-#[derive(Default)]
-pub(super) struct Claims {
-    values: usize,
-    /// Orders of which it holds a share, or the whole.
-    shared: HashSet<u64>,
-    whole: HashSet<u64>,
-}
-
-impl Claims {
-    pub(super) fn clear(&mut self) {
-        self.shared.clear();
-        self.whole.clear();
-    }
-}
 
 /// Locks rows and reads what they are now.
 pub(super) async fn lock(
@@ -56,16 +37,14 @@ pub(super) async fn lock(
     mode: LockMode,
     wait: LockWait,
 ) -> Result<Vec<LockedRow>> {
-    if let Some(wrong) = keys.iter().find(|key| key.len() != layout.key.len()) {
-        return Err(Error::internal(format!("{wrong:?} is no key of table \"{}\"", layout.table.name)));
-    }
+    locks::check_keys(&layout.table, keys)?;
     let viewed = inner.has_viewed();
     let link = inner.writer().await?;
     inner.touch(layout);
     let mut found = Vec::with_capacity(keys.len());
     for keys in keys.chunks(layout.keys_at_once(KEYS)) {
         let locked = lock_chunk(&link, layout, keys, mode, wait).await;
-        let locked = inner.noting_failure(locked.map_err(|e| not_available(e, layout, wait)))?;
+        let locked = inner.noting_failure(locked.map_err(|e| locks::not_available(e, &layout.table, wait)))?;
         let changed = inner.noting_failure(match inner.options.isolation {
             Isolation::ReadCommitted => changed_since(inner, layout, keys, &locked).await,
             Isolation::RepeatableRead | Isolation::Serializable if viewed => {
@@ -179,20 +158,7 @@ async fn refuse_changed(link: &Link, layout: &Layout, keys: &[Vec<Value>], found
     if keys.iter().zip(found).all(same) {
         return Ok(vec![false; keys.len()]);
     }
-    Err(concurrent_update())
-}
-
-/// What the transaction sees is not what is there.
-pub(super) fn concurrent_update() -> Error {
-    Error::new(ErrorKind::SerializationFailure, "could not serialize access due to concurrent update")
-}
-
-/// The message of `NOWAIT` is the same as of a wait that took too long.
-fn not_available(error: Error, layout: &Layout, wait: LockWait) -> Error {
-    if wait != LockWait::NoWait || error.kind() != ErrorKind::LockTimeout {
-        return error;
-    }
-    Error::new(error.kind(), format!("could not obtain lock on row in relation \"{}\"", layout.table.name))
+    Err(locks::concurrent_update())
 }
 
 /// The newest row with these values of a unique order, the values being locked.
@@ -204,10 +170,7 @@ pub(super) async fn find_unique(
     mode: LockMode,
 ) -> Result<Option<Row>> {
     let order = layout.order(index)?;
-    if order.len() != values.len() {
-        return Err(Error::internal(format!("{values:?} are not the values of an index of \"{}\"", layout.table.name)));
-    }
-    if values.iter().any(Value::is_null) {
+    if !locks::can_be_found(&layout.table, &order, values)? {
         return Ok(None);
     }
     let link = inner.writer().await?;
@@ -252,40 +215,20 @@ impl Wanted {
 /// Locks the values that rows are about to bring.
 pub(super) async fn claim(inner: &Inner, link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
     for (index, order) in orders::unique(&layout.table)? {
-        let values = rows.iter().map(|row| order.iter().map(|at| row[*at].clone()).collect::<Vec<_>>());
-        let values: Vec<_> = values.filter(|v| !v.iter().any(Value::is_null)).collect();
+        let values: Vec<_> = locks::brought(rows, &order).collect();
         take(inner, link, &Wanted::of(layout, index, &values), LockMode::Exclusive).await?;
     }
     Ok(())
 }
 
 async fn take(inner: &Inner, link: &Link, wanted: &Wanted, mode: LockMode) -> Result<()> {
-    let many = {
-        let mut claims = inner.claims.lock();
-        claims.values += wanted.numbers.len();
-        claims.values > MAX_CLAIMS
-    };
+    let many = inner.claims.count(wanted.numbers.len());
     if wanted.numbers.is_empty() || (many && wanted.confined) {
         return Ok(());
     }
-    if !wanted.confined {
-        let whole = if many { LockMode::Exclusive } else { LockMode::Shared };
-        let known = {
-            let claims = inner.claims.lock();
-            claims.whole.contains(&wanted.order) || (!many && claims.shared.contains(&wanted.order))
-        };
-        if !known {
-            take_numbers(inner, link, &BTreeSet::from([wanted.order]), whole).await?;
-            let mut claims = inner.claims.lock();
-            if many {
-                claims.whole.insert(wanted.order)
-            } else {
-                claims.shared.insert(wanted.order)
-            };
-        }
-        if inner.claims.lock().whole.contains(&wanted.order) {
-            return Ok(());
-        }
+    let lock_order = |mode| async move { take_numbers(inner, link, &BTreeSet::from([wanted.order]), mode).await };
+    if !wanted.confined && inner.claims.hold_order(wanted.order, many, lock_order).await? {
+        return Ok(());
     }
     take_numbers(inner, link, &wanted.numbers, mode).await
 }

@@ -12,10 +12,10 @@
 use super::branch::{Inner, Reading};
 use super::layout::Layout;
 use super::link::Link;
-use super::lock::concurrent_update;
 use super::seen::{key_number, number_of};
 use super::values::{Params, decode, decode_row, number};
 use crate::site::columns::{self, Batch};
+use crate::site::locks::concurrent_update;
 use crate::site::predicate::{Condition, has_more_digits};
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;

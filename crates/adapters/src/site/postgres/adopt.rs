@@ -8,9 +8,9 @@ use super::layout::Layout;
 use super::predicate::{parameters, typed};
 use super::types;
 use super::values::{self, Raw};
-use crate::site::drift;
 use crate::site::predicate::Condition;
-use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
+use crate::site::{definitions, drift};
+use atoll_model::{Error, Result, SqlType, Value};
 use atoll_ports::site::{Belonging, Drift, Misplaced};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -148,12 +148,7 @@ pub(super) async fn inspect(inner: &Arc<Inner>, layout: &Layout) -> Result<()> {
     let plain = rows.first().is_none_or(|row| row.try_get(0).unwrap_or(false));
     if layout.schema == inner.site.own_schema() || !plain {
         let why = if plain { "Its schema is where Atoll keeps its own copies." } else { "It is no table that lasts." };
-        let (relation, site) = (&layout.relation, &inner.site.name.0);
-        return inner.noting_failure(Err(Error::new(
-            ErrorKind::WrongObjectType,
-            format!("{relation} at site \"{site}\" cannot be adopted"),
-        )
-        .detail(why)));
+        return inner.noting_failure(Err(definitions::not_adoptable(&layout.relation, &inner.site.name, why)));
     }
     check(inner, &link, layout).await
 }

@@ -18,6 +18,8 @@ use super::site::Shared;
 use super::snapshot::Snapshot;
 use super::values::Raw;
 use super::{adopt, define, digest, lock, scan, values, write};
+use crate::site::branch::{Phase, Return, State, lost_commit, may_write};
+use crate::site::locks::Claims;
 use async_trait::async_trait;
 use atoll_model::{Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
 use atoll_ports::digest::Digest;
@@ -31,21 +33,11 @@ use parking_lot::Mutex;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-/// What the transaction at the server is for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Phase {
-    /// There is none.
-    Idle,
-    /// One statement's reads in `ReadCommitted`.
-    Reading,
-    /// Everything.
-    Writing,
-}
-
 /// What is known of the view in which the running statement has read.
-#[derive(Clone, Debug)]
+#[derive(Clone, Default, Debug)]
 pub(super) enum Seen {
     /// It has read nothing.
+    #[default]
     Nothing,
     /// It has begun to, and the snapshot is being asked for.
     Unknown,
@@ -53,41 +45,23 @@ pub(super) enum Seen {
     Since(Snapshot),
 }
 
-struct Savepoint {
-    /// The server knows it.
-    sent: bool,
-    /// Something had been written by then.
-    wrote: bool,
-}
-
-struct State {
-    link: Option<Arc<Link>>,
-    phase: Phase,
-    /// A new statement has begun since the reading transaction.
-    stale: bool,
+/// What is kept of a branch's reads.
+#[derive(Default)]
+struct Reads {
     seen: Seen,
-    savepoints: Vec<Savepoint>,
-    /// A savepoint that the server has to return to before anything else.
-    back_to: Option<usize>,
-    wrote: bool,
-    locked: bool,
-    /// The first failure, after which only a rollback is possible.
-    failed: Option<Error>,
-    ended: bool,
     /// Returns to savepoints so far: each closes the cursors opened since.
     returns: u64,
-    snapshot: Timestamp,
 }
 
 /// A branch, with what its scans share of it.
 pub(super) struct Inner {
     pub(super) site: Arc<Shared>,
     pub(super) options: BranchOptions,
-    state: Mutex<State>,
+    state: Mutex<State<Link, Reads>>,
     /// Held while a transaction is begun or ended, so that there is one of them.
     turn: tokio::sync::Mutex<()>,
     /// What is locked by value.
-    pub(super) claims: Mutex<lock::Claims>,
+    pub(super) claims: Claims,
     pub(super) ended: Mutex<lock::Ended>,
     pub(super) own: Own,
 }
@@ -97,27 +71,13 @@ pub(super) struct PostgresBranch(Arc<Inner>);
 
 impl PostgresBranch {
     pub(super) fn new(site: Arc<Shared>, options: BranchOptions) -> Self {
-        let snapshot = site.clock();
-        let state = State {
-            link: None,
-            phase: Phase::Idle,
-            stale: false,
-            seen: Seen::Nothing,
-            savepoints: vec![],
-            back_to: None,
-            wrote: false,
-            locked: false,
-            failed: None,
-            ended: false,
-            returns: 0,
-            snapshot,
-        };
+        let state = State::new(site.clock());
         PostgresBranch(Arc::new(Inner {
             site,
             options,
             state: Mutex::new(state),
             turn: tokio::sync::Mutex::default(),
-            claims: Mutex::default(),
+            claims: Claims::default(),
             ended: Mutex::default(),
             own: Own::default(),
         }))
@@ -138,9 +98,9 @@ impl Inner {
         let mut state = self.state.lock();
         let ask = self.options.isolation == Isolation::ReadCommitted
             && state.phase == Phase::Writing
-            && matches!(state.seen, Seen::Nothing);
+            && matches!(state.reads.seen, Seen::Nothing);
         if ask {
-            state.seen = Seen::Unknown;
+            state.reads.seen = Seen::Unknown;
         }
         Ok((link, ask))
     }
@@ -148,7 +108,7 @@ impl Inner {
     /// As [`Inner::reader`], to read rows that this statement does not go on to lock: nobody will ask in which snapshot.
     pub(super) async fn reader_of_rows(&self) -> Result<Arc<Link>> {
         let _turn = self.turn.lock().await;
-        self.check()?;
+        self.state.lock().check()?;
         let phase = self.state.lock().phase;
         if self.options.isolation != Isolation::ReadCommitted || phase == Phase::Writing {
             self.writing().await
@@ -160,26 +120,14 @@ impl Inner {
     /// A transaction to lock and write in.
     pub(super) async fn writer(&self) -> Result<Arc<Link>> {
         let _turn = self.turn.lock().await;
-        self.check()?;
+        self.state.lock().check()?;
         self.state.lock().locked = true;
         self.writing().await
     }
 
-    fn check(&self) -> Result<()> {
-        let state = self.state.lock();
-        if state.ended {
-            return Err(Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended"));
-        }
-        // Several scans of a statement share the branch, and its client hears of any: so each of them says what is wrong.
-        state.failed.clone().map_or(Ok(()), Err)
-    }
-
     async fn reading(&self) -> Result<Arc<Link>> {
         let begin = self.begin(" ISOLATION LEVEL REPEATABLE READ READ ONLY");
-        let (link, stale) = {
-            let mut state = self.state.lock();
-            (state.link.take(), std::mem::take(&mut state.stale))
-        };
+        let (link, stale) = self.state.lock().take_reading();
         let link = match link {
             Some(link) if !stale => link,
             // Scans of an earlier statement may still need theirs.
@@ -189,10 +137,7 @@ impl Inner {
             }
             _ => Arc::new(Link::begin(&self.site.pool, &begin).await?),
         };
-        let mut state = self.state.lock();
-        state.phase = Phase::Reading;
-        state.link = Some(link.clone());
-        Ok(link)
+        Ok(self.state.lock().read_in(link))
     }
 
     async fn writing(&self) -> Result<Arc<Link>> {
@@ -204,12 +149,7 @@ impl Inner {
             (Phase::Writing, Some(link)) => link,
             (_, reading) => {
                 let link = self.begin_writing(reading).await?;
-                let mut state = self.state.lock();
-                state.phase = Phase::Writing;
-                state.back_to = None;
-                state.savepoints.iter_mut().for_each(|s| s.sent = false);
-                state.link = Some(link.clone());
-                link
+                self.state.lock().write_in(link)
             }
         };
         self.noting_failure(self.mark_savepoints(&link).await)?;
@@ -219,7 +159,7 @@ impl Inner {
     /// Tells the server of savepoints that it has to know before anything else.
     async fn mark_savepoints(&self, link: &Link) -> Result<()> {
         let commands = self.state.lock().outstanding();
-        if !commands.is_empty() {
+        if let Some(commands) = commands {
             // What is held was written before them.
             link.settle().await?;
             link.send(&commands);
@@ -269,7 +209,7 @@ impl Inner {
     /// Asks for the snapshot of the statement's reads.
     pub(super) async fn saw(&self, link: &Link) -> Result<()> {
         let snapshot = self.snapshot_of(link).await?;
-        self.state.lock().seen = Seen::Since(snapshot);
+        self.state.lock().reads.seen = Seen::Since(snapshot);
         Ok(())
     }
 
@@ -283,28 +223,25 @@ impl Inner {
 
     /// What [`Inner::close_cursor`] will want to know of a cursor that is opened now.
     pub(super) fn returns(&self) -> u64 {
-        self.state.lock().returns
+        self.state.lock().reads.returns
     }
 
     /// Closes a cursor that is still there; closing another would end the transaction.
     pub(super) fn close_cursor(&self, link: &Link, name: &str, returns: u64) {
         let state = self.state.lock();
         // Under the lock, no return to a savepoint can come between.
-        if state.returns == returns && state.failed.is_none() && !state.ended {
+        if state.reads.returns == returns && state.check().is_ok() {
             link.send(&format!("CLOSE {name}"));
         }
     }
 
     pub(super) fn seen(&self) -> Seen {
-        self.state.lock().seen.clone()
+        self.state.lock().reads.seen.clone()
     }
 
     /// Notes a failure: nothing but a rollback can follow. Where the server only says that there was one before, that is told.
     pub(super) fn noting_failure<T>(&self, outcome: Result<T>) -> Result<T> {
-        outcome.map_err(|error| {
-            let first = self.state.lock().failed.get_or_insert_with(|| error.clone()).clone();
-            if error.kind() == ErrorKind::InFailedTransaction { first } else { error }
-        })
+        outcome.map_err(|error| self.state.lock().fail(error))
     }
 
     /// As [`Inner::told`], with the table's own names in the error.
@@ -314,12 +251,7 @@ impl Inner {
 
     /// Whether writing is allowed; from here on the branch has written.
     pub(super) fn writes(&self, table: &Table) -> Result<()> {
-        if self.options.read_only {
-            return Err(Error::new(
-                ErrorKind::ReadOnlyTransaction,
-                format!("cannot write to \"{}\" in a read-only transaction", table.name),
-            ));
-        }
+        may_write(&self.options, table)?;
         self.state.lock().wrote = true;
         self.own.forget();
         Ok(())
@@ -327,11 +259,7 @@ impl Inner {
 
     /// Rolls back, unless the transaction has ended.
     fn end(&self) {
-        let link = {
-            let mut state = self.state.lock();
-            state.ended = true;
-            state.link.take()
-        };
+        let link = self.state.lock().end();
         if let Some(link) = link {
             link.rollback();
         }
@@ -340,10 +268,9 @@ impl Inner {
     /// Takes the transaction out to be ended with a command; `None`: there is nothing to be ended.
     async fn last(&self, always: bool) -> Result<Option<Arc<Link>>> {
         let _turn = self.turn.lock().await;
-        let outcome = self.check();
         let mut state = self.state.lock();
-        state.ended = true;
-        let link = state.link.take();
+        let outcome = state.check();
+        let link = state.end();
         if let Err(error) = outcome {
             if let Some(link) = link {
                 link.rollback();
@@ -363,7 +290,7 @@ impl Inner {
     async fn end_with(&self, link: &Link, command: &str) -> Result<()> {
         // The last savepoints need not reach the server any more, but a return to one must. It has undone what was held.
         let returning = self.state.lock().returning();
-        if !returning.is_empty() {
+        if let Some(returning) = returning {
             link.send(&returning);
         }
         // The empty query fails in a transaction that has failed, of which COMMIT would make a rollback and report success.
@@ -374,24 +301,6 @@ impl Inner {
             Err(_) => link.rollback(),
         }
         outcome
-    }
-}
-
-impl State {
-    /// The return to a savepoint that the server has yet to make.
-    fn returning(&mut self) -> String {
-        self.back_to.take().map(|at| format!("ROLLBACK TO SAVEPOINT s{at};")).unwrap_or_default()
-    }
-
-    /// What the server has to be told of savepoints first.
-    fn outstanding(&mut self) -> String {
-        let mut commands = self.returning();
-        for (at, savepoint) in self.savepoints.iter_mut().enumerate().filter(|(_, s)| !s.sent) {
-            // Writing to a String cannot fail.
-            let _ = write!(commands, "SAVEPOINT s{at};");
-            savepoint.sent = true;
-        }
-        commands
     }
 }
 
@@ -433,7 +342,7 @@ impl Branch for PostgresBranch {
         }
         let mut state = self.0.state.lock();
         state.stale = true;
-        state.seen = Seen::Nothing;
+        state.reads.seen = Seen::Nothing;
         state.snapshot = self.0.site.clock();
         self.0.ended.lock().begin_statement();
     }
@@ -511,8 +420,7 @@ impl Branch for PostgresBranch {
     }
 
     fn lock_owner(&self) -> u64 {
-        let state = self.0.state.lock();
-        state.link.as_ref().filter(|_| state.phase == Phase::Writing).map_or(0, |link| link.process())
+        self.0.state.lock().writing().map_or(0, |link| link.process())
     }
 
     fn blocked_by(&self) -> Vec<u64> {
@@ -520,33 +428,18 @@ impl Branch for PostgresBranch {
     }
 
     fn savepoint(&self) -> u64 {
-        let mut state = self.0.state.lock();
-        let wrote = state.wrote;
-        state.savepoints.push(Savepoint { sent: false, wrote });
-        state.savepoints.len() as u64 - 1
+        self.0.state.lock().savepoint()
     }
 
     fn rollback_to(&self, savepoint: u64) {
         let mut state = self.0.state.lock();
-        let Ok(at) = usize::try_from(savepoint) else { return };
-        let Some(Savepoint { sent, wrote }) = state.savepoints.get(at) else { return };
-        let (sent, wrote) = (*sent, *wrote);
-        state.savepoints.truncate(at + 1);
-        state.wrote = wrote;
-        if state.phase == Phase::Writing {
-            if sent {
-                // What is held came later, or it would have been sent before the savepoint was.
-                state.link.iter().for_each(|link| link.forget_held());
-                state.back_to = Some(at);
-                state.returns += 1;
-            }
-        } else if state.failed.is_some() {
-            state.phase = Phase::Idle;
-            state.link = None;
+        let Some(returned) = state.rollback_to(savepoint) else { return };
+        if returned == Return::AtServer {
+            // What is held came later, or it would have been sent before the savepoint was.
+            state.link.iter().for_each(|link| link.forget_held());
+            state.reads.returns += 1;
         }
-        state.failed = None;
-        // Which values the server has forgotten to be locked is not worth knowing.
-        self.0.claims.lock().clear();
+        self.0.claims.forget();
         self.0.own.forget();
     }
 
@@ -555,9 +448,7 @@ impl Branch for PostgresBranch {
     }
 
     fn has_locks(&self) -> bool {
-        let state = self.0.state.lock();
-        // What failed to begin a transaction that locks has locked nothing.
-        state.wrote || state.locked && state.phase == Phase::Writing
+        self.0.state.lock().has_locks()
     }
 
     async fn commit(&self) -> Result<Timestamp> {
@@ -566,12 +457,7 @@ impl Branch for PostgresBranch {
         let Some(link) = self.0.last(serializable).await? else { return Ok(self.0.site.clock()) };
         match self.0.end_with(&link, "COMMIT").await {
             Ok(()) => Ok(self.0.site.clock()),
-            Err(error) if error.kind() == ErrorKind::SiteUnavailable && wrote => Err(Error::new(
-                ErrorKind::StatementCompletionUnknown,
-                format!("site \"{}\" was lost during a commit, whose outcome is not known", self.0.site.name.0),
-            )
-            .hint("Look at the data before trying again.")
-            .indeterminate()),
+            Err(error) if error.kind() == ErrorKind::SiteUnavailable && wrote => Err(lost_commit(&self.0.site.name)),
             Err(error) => Err(error),
         }
     }

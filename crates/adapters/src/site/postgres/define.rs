@@ -11,18 +11,15 @@ use super::branch::Inner;
 use super::connection::Link;
 use super::layout::{Layout, literal, quote, table_name};
 use super::types;
-use atoll_model::{Column, Error, ErrorKind, Index, IndexId, Result, Table, text};
+use crate::site::definitions;
+use atoll_model::{Column, ErrorKind, Index, IndexId, Result, Table, text};
 use std::sync::Arc;
 use tokio_postgres::types::Type;
 
 /// Makes the copy's table, or lets it follow the definition.
 pub(super) async fn define(inner: &Arc<Inner>, layout: &Layout, before: Option<&Table>) -> Result<()> {
     if layout.adopted {
-        if before.is_some_and(|before| !same_shape(before, &layout.table)) {
-            return Err(Error::unsupported(format!("a change of table \"{}\" is not supported", layout.table.name))
-                .detail(format!("A fragment of it is the adopted table {}.", layout.relation))
-                .hint("Change that table at its site, then drop and adopt it again."));
-        }
+        definitions::keep_adopted(&layout.relation, before, &layout.table)?;
         return adopt::inspect(inner, layout).await;
     }
     let link = inner.writer().await?;
@@ -46,31 +43,19 @@ pub(super) async fn define(inner: &Arc<Inner>, layout: &Layout, before: Option<&
     check_empty(inner, &link, layout).await
 }
 
-/// A new copy has no rows: a table that has some is another one's, of another Atoll with the same ids.
+/// Makes sure that the table of a new copy has no rows.
 async fn check_empty(inner: &Inner, link: &Link, layout: &Layout) -> Result<()> {
     let sql = format!("SELECT EXISTS (SELECT FROM {})", layout.relation);
     let rows = inner.noting_failure(link.query(&sql, &[]).await)?;
     if rows.first().is_some_and(|row| row.try_get(0).ok() == Some(false)) {
         return Ok(());
     }
-    inner.noting_failure(Err(Error::new(
-        ErrorKind::DuplicateTable,
-        format!("table {} at site \"{}\" holds rows already", layout.relation, inner.site.name.0),
-    )
-    .hint("Is it used by another Atoll? Give each its own with the site's option \"schema\".")))
+    inner.noting_failure(Err(definitions::holds_rows(&layout.relation, &inner.site.name)))
 }
 
 /// Fills a new index from the rows that are there.
 pub(super) async fn build_index(inner: &Arc<Inner>, layout: &Layout, index: IndexId) -> Result<()> {
-    let definition = layout
-        .table
-        .index(index)
-        .ok_or_else(|| Error::internal(format!("table \"{}\" has no such index", layout.table.name)))?;
-    if layout.adopted {
-        return Err(Error::unsupported(format!("a new index on table \"{}\" is not supported", layout.table.name))
-            .detail(format!("A fragment of it is the adopted table {}.", layout.relation))
-            .hint("Create the index at its site, then drop and adopt the table again."));
-    }
+    let definition = definitions::new_index(&layout.table, index, layout.adopted.then_some(&layout.relation))?;
     let link = inner.writer().await?;
     inner.writes(&layout.table)?;
     let outcome = link.execute(&create_index(layout, definition)?).await;
@@ -114,9 +99,7 @@ fn create(layout: &Layout) -> Result<Vec<String>> {
 }
 
 fn comment(layout: &Layout) -> String {
-    let table = &layout.table;
-    let fragment = table.fragments.iter().find(|f| f.id == layout.fragment).map_or("", |f| f.name.as_str());
-    let text = literal(&format!("Atoll: fragment {fragment} of table {}", table.name));
+    let text = literal(&definitions::comment(&layout.table, layout.fragment));
     format!("COMMENT ON TABLE {} IS {text}", layout.relation)
 }
 
@@ -130,6 +113,7 @@ fn create_index(layout: &Layout, index: &Index) -> Result<String> {
 /// What has to be done for one definition to become the other.
 fn alter(layout: &Layout, before: &Table) -> Result<Vec<String>> {
     let table = &layout.table;
+    definitions::keep_types(before, table)?;
     let (mut commands, relation) = (vec![], &layout.relation);
     for index in before.indexes.iter().filter(|i| table.index(i.id).is_none()) {
         let name = format!("{}_i{}", table_name(layout.fragment), index.id);
@@ -151,19 +135,8 @@ fn alter(layout: &Layout, before: &Table) -> Result<Vec<String>> {
             let action = if column.not_null { "SET" } else { "DROP" };
             commands.push(format!("ALTER TABLE {relation} ALTER COLUMN {name} {action} NOT NULL"));
         }
-        if old.ty != column.ty {
-            return Err(Error::unsupported(format!(
-                "changing the type of column \"{}\" at a site is not supported",
-                column.name
-            )));
-        }
     }
-    if before.key != table.key {
-        return Err(Error::unsupported(format!(
-            "changing the key of table \"{}\" at a site is not supported",
-            table.name
-        )));
-    }
+    definitions::keep_key(before, table)?;
     if before.name != table.name {
         commands.push(comment(layout));
     }
@@ -181,10 +154,4 @@ fn add_column(relation: &str, column: &Column) -> Result<Vec<String>> {
         format!("ALTER TABLE {relation} ADD COLUMN {name} {ty}{null} DEFAULT {missing}::{}", column.ty),
         format!("ALTER TABLE {relation} ALTER COLUMN {name} DROP DEFAULT"),
     ])
-}
-
-fn same_shape(a: &Table, b: &Table) -> bool {
-    let columns =
-        |t: &Table| -> Vec<_> { t.columns.iter().map(|c| (c.id, c.name.clone(), c.ty.clone(), c.not_null)).collect() };
-    columns(a) == columns(b) && a.key == b.key && b.indexes.iter().all(|i| a.index(i.id).is_some())
 }

@@ -5,7 +5,7 @@
 //!
 //! Uniqueness within a copy is the business of the server's index, and value locks only spare those who have looked before a surprise;
 //! uniqueness over fragments rests on them. A transaction that brings very many values would take very many locks: beyond
-//! [`MAX_CLAIMS`] it takes none for an order that is unique within the copy or for values that it only looks for, and the lock of the
+//! a bound ([`locks`]) it takes none for an order that is unique within the copy or for values that it only looks for, and the lock of the
 //! whole order for another one, of which everybody who locks a value of such an order holds a share. So, of an order that a copy confines, a row may turn up after
 //! `find_unique` has found none, if a bulk load brings it: inserting it then fails with 23505.
 //!
@@ -18,43 +18,15 @@ use super::predicate::typed;
 use super::snapshot::Shown;
 use super::types;
 use super::values::{Param, Params, Raw, params_type};
-use crate::site::orders;
-use atoll_model::{Error, ErrorKind, IndexId, Result, Row, Value};
+use crate::site::{locks, orders};
+use atoll_model::{Error, IndexId, Result, Row, Value};
 use atoll_ports::site::{Isolation, LockMode, LockWait, LockedRow};
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use tokio_postgres::types::Type;
 
-/// Value locks of one transaction; the server has room for some dozens per connection.
-const MAX_CLAIMS: usize = 256;
-
 /// Keys in one statement.
 const KEYS: usize = 1000;
-
-/// Value locks that a transaction has.
-#[derive(Default)]
-pub(super) struct Claims {
-    values: usize,
-    /// Orders of which it holds a share, or the whole.
-    shared: HashSet<i64>,
-    whole: HashSet<i64>,
-}
-
-impl Claims {
-    /// Whether these are too many with those before; counted, if so.
-    fn would_be_many(&mut self, more: usize) -> bool {
-        let many = self.values + more > MAX_CLAIMS;
-        if many {
-            self.values += more;
-        }
-        many
-    }
-
-    pub(super) fn clear(&mut self) {
-        self.shared.clear();
-        self.whole.clear();
-    }
-}
 
 /// Locks rows and reads what they are now.
 pub(super) async fn lock(
@@ -64,14 +36,13 @@ pub(super) async fn lock(
     mode: LockMode,
     wait: LockWait,
 ) -> Result<Vec<LockedRow>> {
-    if let Some(wrong) = keys.iter().find(|key| key.len() != layout.key.len()) {
-        return Err(Error::internal(format!("{wrong:?} is no key of table \"{}\"", layout.table.name)));
-    }
+    locks::check_keys(&layout.table, keys)?;
     let link = inner.writer().await?;
     let mut found = Vec::with_capacity(keys.len());
     for keys in keys.chunks(KEYS) {
         let locked = lock_chunk(&link, layout, keys, mode, wait).await;
-        let locked = inner.noting_failure_of(layout, locked.map_err(|e| not_available(e, layout, wait)))?;
+        let locked =
+            inner.noting_failure_of(layout, locked.map_err(|e| locks::not_available(e, &layout.table, wait)))?;
         found.extend(changes(inner, &link, locked).await?);
     }
     Ok(found)
@@ -245,14 +216,6 @@ async fn not_committed(link: &Link, transactions: &BTreeSet<u64>) -> Result<BTre
     Ok(rows.iter().filter_map(number).collect())
 }
 
-/// The message of `NOWAIT` names the site's table.
-fn not_available(error: Error, layout: &Layout, wait: LockWait) -> Error {
-    if wait != LockWait::NoWait || error.kind() != ErrorKind::LockTimeout {
-        return error;
-    }
-    Error::new(error.kind(), format!("could not obtain lock on row in relation \"{}\"", layout.table.name))
-}
-
 /// The newest row with these values of a unique order, the values being locked.
 pub(super) async fn find_unique(
     inner: &Arc<Inner>,
@@ -262,10 +225,7 @@ pub(super) async fn find_unique(
     mode: LockMode,
 ) -> Result<Option<Row>> {
     let order = layout.order(index)?;
-    if order.len() != values.len() {
-        return Err(Error::internal(format!("{values:?} are not the values of an index of \"{}\"", layout.table.name)));
-    }
-    if values.iter().any(Value::is_null) {
+    if !locks::can_be_found(&layout.table, &order, values)? {
         return Ok(None);
     }
     let link = inner.writer().await?;
@@ -286,10 +246,7 @@ pub(super) async fn find_unique(
         return decode_row(layout, row, 0).map(Some);
     }
     if inner.options.isolation != Isolation::ReadCommitted && is_newer(inner, &link, layout, &order, &params).await? {
-        return inner.noting_failure(Err(Error::new(
-            ErrorKind::SerializationFailure,
-            "could not serialize access due to concurrent update",
-        )));
+        return inner.noting_failure(Err(locks::concurrent_update()));
     }
     Ok(None)
 }
@@ -323,12 +280,10 @@ struct Wanted {
 /// Locks the values that rows are about to bring.
 pub(super) async fn claim(inner: &Inner, link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
     for (index, order) in orders::unique(&layout.table)? {
-        if orders::is_confined(&layout.table, index) && inner.claims.lock().would_be_many(rows.len()) {
+        if orders::is_confined(&layout.table, index) && inner.claims.would_be_many(rows.len()) {
             continue;
         }
-        let values = rows.iter().map(|row| order.iter().map(|at| row[*at].clone()).collect::<Vec<_>>());
-        let keys: BTreeSet<i64> =
-            values.filter(|v| !v.iter().any(Value::is_null)).map(|v| number_of(layout, index, &v)).collect();
+        let keys: BTreeSet<i64> = locks::brought(rows, &order).map(|v| number_of(layout, index, &v)).collect();
         // In ascending order, so that two transactions do not take the same ones crosswise.
         let wanted =
             Wanted { index, confined: orders::is_confined(&layout.table, index), keys: keys.into_iter().collect() };
@@ -339,37 +294,21 @@ pub(super) async fn claim(inner: &Inner, link: &Link, layout: &Layout, rows: &[&
 
 async fn take(inner: &Inner, link: &Link, layout: &Layout, wanted: &Wanted, mode: LockMode) -> Result<()> {
     let order = number_of(layout, wanted.index, &[]);
-    let many = {
-        let mut claims = inner.claims.lock();
-        claims.values += wanted.keys.len();
-        claims.values > MAX_CLAIMS
-    };
+    let many = inner.claims.count(wanted.keys.len());
     // Who looks for very many rows to hold on to them locks the rows; nobody rests on what it has not found.
     if wanted.keys.is_empty() || (many && (wanted.confined || mode == LockMode::Shared)) {
         return Ok(());
     }
-    if !wanted.confined {
-        let (known, function) = {
-            let claims = inner.claims.lock();
-            let whole = claims.whole.contains(&order);
-            if many { (whole, "") } else { (whole || claims.shared.contains(&order), "_shared") }
-        };
-        if !known {
-            let sql = format!("SELECT pg_advisory_xact_lock{function}($1)");
-            inner.noting_failure(link.query(&sql, &[(&order, Type::INT8)]).await)?;
-            let mut claims = inner.claims.lock();
-            if many {
-                claims.whole.insert(order)
-            } else {
-                claims.shared.insert(order)
-            };
-        }
-        if inner.claims.lock().whole.contains(&order) {
-            return Ok(());
-        }
+    let function =
+        |mode| if mode == LockMode::Shared { "pg_advisory_xact_lock_shared" } else { "pg_advisory_xact_lock" };
+    let lock_order = |mode| async move {
+        let sql = format!("SELECT {}($1)", function(mode));
+        inner.noting_failure(link.query(&sql, &[(&order, Type::INT8)]).await).map(drop)
+    };
+    if !wanted.confined && inner.claims.hold_order(order.cast_unsigned(), many, lock_order).await? {
+        return Ok(());
     }
-    let function = if mode == LockMode::Shared { "_shared" } else { "" };
-    let sql = format!("SELECT pg_advisory_xact_lock{function}(k) FROM unnest($1) AS k");
+    let sql = format!("SELECT {}(k) FROM unnest($1) AS k", function(mode));
     inner.noting_failure(link.query(&sql, &[(&wanted.keys, Type::INT8_ARRAY)]).await)?;
     Ok(())
 }
