@@ -2,19 +2,19 @@
 
 use crate::cut::{cutting_proxy, ends_at_mariadb};
 use crate::faults::{
-    OTHER_AUTHORITY, Outcomes, adopted, all_hear_of_a_crash, authority_that_comes_later, back, made, made_of, reads,
+    self, OTHER_AUTHORITY, Outcomes, adopted, all_hear_of_a_crash, authority_that_comes_later, made, reads,
 };
 use crate::maria::Maria;
 use crate::world::{
-    LOCK_TIMEOUT, TestResult, account, accounts, begin, count, everything, failure, index, insert, key, lock, mysql,
-    replica, rows, set,
+    TestResult, account, accounts, begin, count, everything, failure, index, insert, key, lock, mysql, replica, rows,
+    set,
 };
-use atoll_model::{ErrorKind, FragmentId, IndexId, Outcome, SiteEngine, SiteId, SqlType, Value};
-use atoll_ports::site::{Branch, BranchOptions, Finished, Isolation, PreparedName, Replica, RowChange, Site};
-use futures::StreamExt as _;
+use atoll_e2e::mariadb::MariaDb;
+use atoll_model::{ErrorKind, IndexId, Outcome, SiteEngine, SqlType, Value};
+use atoll_ports::site::{Finished, Isolation, PreparedName, Replica, RowChange, Site};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 
@@ -26,100 +26,28 @@ const CONNECTIONS: &str =
 async fn wrong_addresses() -> TestResult {
     let server = Maria::start().await?;
     let closed = TcpListener::bind("127.0.0.1:0").await?.local_addr()?;
-    let at = replica(&accounts(), 0, SiteId(1));
     for (url, says) in [
         (server.url("app").replace("s3cret", "wrong-one"), "Access denied for user 'app'"),
         (server.url("nowhere"), "Unknown database 'nowhere'"),
         (format!("mysql://app:wrong-one@{closed}/d"), "refused"),
         (format!("{}?sslmode=require", server.url("app")), "TLS"),
     ] {
-        let site = mysql(1, &url, &[])?;
-        // The first one finds out; the next ones know.
-        for _ in 0..3 {
-            let began = Instant::now();
-            let error = reads(&site, &at).await.expect_err(says);
-            assert_eq!(error.kind(), ErrorKind::SiteUnavailable, "{error:?}");
-            assert!(error.message().contains("site \"site1\" is unavailable"), "{error}");
-            assert!(error.message().contains(says), "{error}");
-            assert!(!format!("{error:?} {site:?}").contains("wrong-one"), "a password is shown: {error:?}");
-            assert!(began.elapsed() < Duration::from_secs(2));
-        }
+        faults::wrong_address(&mysql(1, &url, &[])?, says).await;
     }
     Ok(())
 }
 
-/// A host that does not answer is waited for once, and not longer than allowed.
 #[tokio::test]
 async fn silent_host() -> TestResult {
-    let silent = TcpListener::bind("127.0.0.1:0").await?;
-    let url = format!("mysql://app@{}/d", silent.local_addr()?);
-    let site = mysql(1, &url, &[("connect_timeout", "300ms")])?;
-    let at = replica(&accounts(), 0, SiteId(1));
-    for limit in [1000, 50, 50] {
-        let began = Instant::now();
-        assert_eq!(failure(reads(&site, &at).await), Some(ErrorKind::SiteUnavailable));
-        assert!(began.elapsed() < Duration::from_millis(limit), "{:?}", began.elapsed());
-    }
-    Ok(())
+    faults::silent_host(|address, options| mysql(1, &format!("mysql://app@{address}/d"), options)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn crash_in_the_middle() -> TestResult {
     let mut server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
-    // More than the two portions that a scan keeps.
-    let at = made_of(&site, 50_000, &"x".repeat(400)).await?;
-    let gid = PreparedName::new("atoll_crash:1")?;
-    let prepared = begin(&site, Isolation::ReadCommitted).await?;
-    prepared.apply(&at, vec![insert(-1, "prepared", 1)]).await?;
-    prepared.prepare(&gid).await?;
-
-    let reader = begin(&site, Isolation::ReadCommitted).await?;
-    let mut scan = reader.scan(&at, everything(&at))?;
-    scan.next().await.ok_or("rows")??;
-    let writer = begin(&site, Isolation::ReadCommitted).await?;
-    writer.apply(&at, vec![insert(-2, "lost", 1)]).await?;
-    server.server.crash();
-
-    let mut ended = None;
-    while let Some(batch) = scan.next().await {
-        if let Err(error) = batch {
-            ended = Some(error.kind());
-            break;
-        }
-    }
-    assert_eq!(ended, Some(ErrorKind::SiteUnavailable), "a result that is cut off is no result");
-    // Nothing had been sent of a commit that could have been done: but who can tell?
-    let lost = writer.commit().await.expect_err("the server is gone");
-    assert!(lost.outcome() == Outcome::Indeterminate || lost.kind() == ErrorKind::SiteUnavailable, "{lost:?}");
-    let began = Instant::now();
-    for _ in 0..5 {
-        assert_eq!(failure(reads(&site, &at).await), Some(ErrorKind::SiteUnavailable));
-        assert_eq!(failure(site.in_doubt().await), Some(ErrorKind::SiteUnavailable));
-        assert_eq!(failure(site.finish(&gid, true).await), Some(ErrorKind::SiteUnavailable));
-        assert_eq!(failure(site.purge(FragmentId(1)).await), Some(ErrorKind::SiteUnavailable));
-    }
-    assert!(began.elapsed() < Duration::from_secs(3));
-
-    tokio::task::block_in_place(|| server.server.start_again())?;
-    back(&site, &at).await?;
-    // What was prepared is there, with its locks.
-    let deadline = Instant::now() + Duration::from_secs(10);
-    let found = loop {
-        match site.in_doubt().await {
-            Err(_) if Instant::now() < deadline => tokio::time::sleep(Duration::from_millis(20)).await,
-            found => break found?,
-        }
-    };
-    assert_eq!(found, std::slice::from_ref(&gid));
-    let other = begin(&site, Isolation::ReadCommitted).await?;
-    assert!(other.apply(&at, vec![insert(-1, "other", 1)]).await.is_err());
-    other.rollback();
-    assert_eq!(site.finish(&gid, true).await?, Finished::Now);
-    let reader = begin(&site, Isolation::ReadCommitted).await?;
-    assert_eq!(count(&*reader, &at, everything(&at)).await?, 50_001);
-    assert_eq!(reader.get(&at, &key(-2)).await?, None);
-    Ok(())
+    let start_again = async |server: &mut MariaDb| tokio::task::block_in_place(|| server.start_again());
+    faults::crash_in_the_middle(&site, &mut server.server, MariaDb::crash, start_again).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -158,31 +86,13 @@ async fn exhausted_pool() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[("pool_size", "2"), ("pool_timeout", "100ms")])?;
     let at = made(&site, 3).await?;
-    let (a, b) = (begin(&site, Isolation::ReadCommitted).await?, begin(&site, Isolation::ReadCommitted).await?);
-    lock(&*a, &at, 1).await?;
-    lock(&*b, &at, 2).await?;
-    let began = Instant::now();
-    let refused = reads(&site, &at).await.expect_err("two connections, both in use");
-    assert_eq!(refused.kind(), ErrorKind::TooManyConnections);
-    assert!(refused.message().contains("all 2 connections to site \"site1\""), "{refused}");
-    assert!((100..2000).contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
-    // What transactions wait for does not wait for them.
-    assert!(site.in_doubt().await?.is_empty());
+    let [a, b] = faults::exhaust_pool(&site, &at).await?;
     a.rollback();
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(reads(&site, &at).await?);
     drop(b);
     // However branches end, their connections are there again.
-    for n in 0..50 {
-        let branch = begin(&site, Isolation::ReadCommitted).await?;
-        match n % 5 {
-            0 => drop(lock(&*branch, &at, 1).await),
-            1 => drop(branch.apply(&at, vec![insert(1, "taken", 1)]).await),
-            2 => branch.commit().await.map(|_| ())?,
-            3 => drop(branch.scan(&at, everything(&at))?.next().await),
-            _ => drop(tokio::time::timeout(Duration::ZERO, branch.get(&at, &key(1))).await),
-        }
-    }
+    faults::end_in_every_way(&site, &at).await?;
     let deadline = Instant::now() + Duration::from_secs(5);
     while reads(&site, &at).await.is_err() {
         assert!(Instant::now() < deadline, "no connection comes back");
@@ -209,30 +119,12 @@ async fn a_pool_of_one() -> TestResult {
     Ok(())
 }
 
-/// A statement that nobody waits for any more is ended at the site, and its locks go.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn statements_given_up() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
-    let at = made(&site, 3).await?;
-    let holder = begin(&site, Isolation::ReadCommitted).await?;
-    lock(&*holder, &at, 1).await?;
-    let patient = BranchOptions { lock_timeout: Duration::from_secs(60), ..BranchOptions::default() };
-    let waiting = site.begin(patient).await?;
-    lock(&*waiting, &at, 2).await?;
-    assert!(tokio::time::timeout(LOCK_TIMEOUT, lock(&*waiting, &at, 1)).await.is_err());
-    waiting.rollback();
-    let next = site.begin(patient).await?;
-    tokio::time::timeout(Duration::from_secs(5), lock(&*next, &at, 2)).await??;
-    next.rollback();
-    drop(waiting);
-    let deadline = Instant::now() + Duration::from_secs(5);
     let waits = "SELECT COUNT(*) FROM information_schema.INNODB_TRX WHERE trx_state = 'LOCK WAIT'";
-    while server.number("app", waits).await? > 0 {
-        assert!(Instant::now() < deadline, "the statement still waits at the site");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    Ok(())
+    faults::statements_given_up(&site, async || server.number("app", waits).await).await
 }
 
 /// Half an answer is never taken for the next one: what nobody waits for any more hinders nobody, or the transaction goes no further.
@@ -276,49 +168,24 @@ async fn give_up<T>(polls: usize, question: impl Future<Output = T>) {
     }
 }
 
-async fn lost_while(server: &Maria, text: &'static str) -> Outcomes<(Arc<dyn Branch>, Arc<dyn Site>, Replica)> {
+/// A site behind a network that loses the answer to a command, once it is armed.
+async fn behind_proxy(server: &Maria, command: &'static str) -> Outcomes<(Arc<dyn Site>, Arc<AtomicBool>)> {
     let address = server.server.address();
-    let (proxy, armed) = cutting_proxy(address, text, ends_at_mariadb).await?;
-    let site = mysql(1, &server.url("app").replace(&address.to_string(), &proxy.to_string()), &[])?;
-    let at = made(&site, 1).await?;
-    let branch = begin(&site, Isolation::ReadCommitted).await?;
-    branch.apply(&at, vec![insert(100, "100@x", 1)]).await?;
-    armed.store(true, Ordering::Relaxed);
-    Ok((branch, site, at))
+    let (proxy, armed) = cutting_proxy(address, command, ends_at_mariadb).await?;
+    Ok((mysql(1, &server.url("app").replace(&address.to_string(), &proxy.to_string()), &[])?, armed))
 }
 
-/// A commit whose acknowledgement is lost is neither done nor undone, for all that one can know.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_during_commit() -> TestResult {
     let server = Maria::start().await?;
-    let (branch, _, _) = lost_while(&server, "XA COMMIT").await?;
-    let error = branch.commit().await.expect_err("the answer is lost");
-    assert_eq!((error.kind(), error.outcome()), (ErrorKind::StatementCompletionUnknown, Outcome::Indeterminate));
-
-    // In two phases it is known who has to be asked.
-    let (branch, site, _) = lost_while(&server, "XA PREPARE").await?;
-    let gid = PreparedName::new("atoll_lost:1")?;
-    assert_eq!(failure(branch.prepare(&gid).await), Some(ErrorKind::SiteUnavailable));
-    let deadline = Instant::now() + Duration::from_secs(10);
-    loop {
-        match site.in_doubt().await {
-            Ok(found) if found == [gid.clone()] => break,
-            other => assert!(Instant::now() < deadline, "{other:?}"),
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    site.finish(&gid, false).await?;
-    assert!(site.in_doubt().await?.is_empty());
-    Ok(())
+    faults::lost_during_commit(["XA COMMIT", "XA PREPARE"], async |command| behind_proxy(&server, command).await).await
 }
 
 /// What a commit has made stays, also if nobody heard of the commit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn definitions_and_lost_commits() -> TestResult {
     let server = Maria::start().await?;
-    let address = server.server.address();
-    let (proxy, armed) = cutting_proxy(address, "XA COMMIT", ends_at_mariadb).await?;
-    let site = mysql(1, &server.url("app").replace(&address.to_string(), &proxy.to_string()), &[])?;
+    let (site, armed) = behind_proxy(&server, "XA COMMIT").await?;
     let at = made(&site, 1).await?;
     let mut changed = (*at.table).clone();
     changed.indexes.push(index(2, "accounts_balance_key", &[3], true));
@@ -432,15 +299,7 @@ async fn values_that_do_not_fit() -> TestResult {
         server.run("app", &format!("CREATE TABLE {name} (id int PRIMARY KEY, x {declared})")).await?;
         let fill = format!("SET sql_mode = ''; INSERT INTO {name} VALUES (1, NULL), (2, {value}), (3, NULL)");
         server.run("app", &fill).await?;
-        let at = adopted(site.id(), &name, ty);
-        let branch = begin(&site, Isolation::ReadCommitted).await?;
-        branch.define(&at, None).await?;
-        let mark = branch.savepoint();
-        assert_eq!(failure(rows(&*branch, &at, everything(&at)).await), Some(kind), "{declared} {value}");
-        branch.rollback_to(mark);
-        assert_eq!(failure(branch.get(&at, &key(2)).await), Some(kind), "{declared} {value}");
-        branch.rollback_to(mark);
-        assert_eq!(branch.get(&at, &key(3)).await?, Some(vec![Value::Int4(3), Value::Null]));
+        faults::unreadable_value(&site, &adopted(site.id(), &name, ty), kind, &format!("{declared} {value}")).await?;
     }
     // The other way: what the site cannot hold is refused, not cut.
     let columns =
@@ -506,14 +365,6 @@ async fn adopted_tables() -> TestResult {
     site.purge(at.fragment).await?;
     assert_eq!(server.number("app", "SELECT COUNT(*) FROM shop.`Orders`").await?, 4);
 
-    let refused = |at: Replica| {
-        let site = site.clone();
-        async move {
-            let branch = begin(&site, Isolation::ReadCommitted).await?;
-            let error = branch.define(&at, None).await.err();
-            Ok::<_, atoll_model::Error>(error.and_then(|e| Some((e.kind(), e.detail_text()?.to_owned()))))
-        }
-    };
     let sql = "CREATE TABLE bare (id int PRIMARY KEY, x text); CREATE TABLE plain (id int NOT NULL, x int); \
                CREATE TABLE more (id int PRIMARY KEY, x int, y int); CREATE TABLE big (id int unsigned PRIMARY KEY, x int); \
                CREATE TABLE whole (id int PRIMARY KEY, x datetime); \
@@ -549,11 +400,11 @@ async fn adopted_tables() -> TestResult {
             &format!("Its column \"id\" is part of a key or an index and compared by {usual} instead of {collation}."),
         ),
     ] {
-        assert_eq!(refused(at).await?, Some((ErrorKind::DatatypeMismatch, says.to_owned())));
+        assert_eq!(faults::refusal(&site, &at).await?, Some((ErrorKind::DatatypeMismatch, says.to_owned())));
     }
     // A column without digits of a second is one of whole seconds.
-    assert_eq!(refused(adopted(site.id(), "whole", SqlType::Timestamp(Some(0)))).await?, None);
-    assert_eq!(refused(adopted(site.id(), "whole", SqlType::TimestampTz(Some(0)))).await?, None);
+    assert_eq!(faults::refusal(&site, &adopted(site.id(), "whole", SqlType::Timestamp(Some(0)))).await?, None);
+    assert_eq!(faults::refusal(&site, &adopted(site.id(), "whole", SqlType::TimestampTz(Some(0)))).await?, None);
     Ok(())
 }
 
@@ -594,34 +445,20 @@ async fn encryption() -> TestResult {
     authority_that_comes_later(SiteEngine::Mysql, &url, &certificate, other.path()).await
 }
 
-/// Two Atolls that use one database do not take each other's tables.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tables_of_another() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
-    let at = made(&site, 1).await?;
-    let branch = begin(&site, Isolation::ReadCommitted).await?;
-    assert_eq!(failure(branch.define(&at, None).await), Some(ErrorKind::DuplicateTable));
-    branch.rollback();
     let other = mysql(1, &server.url("app"), &[("schema", "Another `one")])?;
-    let branch = begin(&other, Isolation::ReadCommitted).await?;
-    branch.define(&at, None).await?;
-    branch.apply(&at, vec![insert(7, "7@x", 1)]).await?;
-    branch.commit().await?;
-    let there = format!("SELECT c1 FROM `Another ``one`.f{}", at.fragment);
-    assert_eq!(server.number("app", &there).await?, 7);
-    other.purge(at.fragment).await?;
-    assert!(reads(&site, &at).await.is_ok_and(|found| !found), "one row, of another key");
-    Ok(())
+    let key_in = async |table: &str| server.number("app", &format!("SELECT c1 FROM `Another ``one`.{table}")).await;
+    faults::tables_of_another(&site, &other, key_in).await
 }
 
-/// Connections that break while they are idle are not handed out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broken_connections() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[("idle_check", "1ms")])?;
-    let at = made(&site, 3).await?;
-    let kill = async || -> TestResult {
+    let kill_all = async || {
         let mut killed = 0;
         let ids = "SELECT COALESCE(MAX(ID), 0) FROM information_schema.PROCESSLIST \
                    WHERE ID <> CONNECTION_ID() AND USER = 'app' AND COMMAND <> 'Killed'";
@@ -630,21 +467,7 @@ async fn broken_connections() -> TestResult {
             let _ = server.run("app", &format!("KILL {id}")).await;
             killed += 1;
         }
-        assert!(killed > 0);
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        Ok(())
+        Ok(killed)
     };
-    for _ in 0..5 {
-        assert!(reads(&site, &at).await?);
-        kill().await?;
-    }
-    // One that breaks in a transaction ends it.
-    let branch = begin(&site, Isolation::ReadCommitted).await?;
-    set(&*branch, &at, 1, 5).await?;
-    kill().await?;
-    assert_eq!(failure(set(&*branch, &at, 2, 5).await), Some(ErrorKind::SiteUnavailable));
-    assert!(branch.commit().await.is_err());
-    let reader = begin(&site, Isolation::ReadCommitted).await?;
-    assert_eq!(reader.get(&at, &key(1)).await?, Some(account(1, "1@x", 100)));
-    Ok(())
+    faults::broken_connections(&site, kill_all).await
 }

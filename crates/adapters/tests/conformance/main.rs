@@ -8,6 +8,7 @@ mod digests;
 mod epochs;
 mod faults;
 mod faults_mysql;
+mod faults_postgres;
 mod held;
 mod locks;
 mod lost;

@@ -1,0 +1,255 @@
+//! What can go wrong with a PostgreSQL server across a network.
+
+use crate::cut::{cutting_proxy, ends_at_postgresql};
+use crate::faults::{self, OTHER_AUTHORITY, adopted, all_hear_of_a_crash, authority_that_comes_later, made, reads};
+use crate::server::Server;
+use crate::world::{TestResult, account, accounts, begin, count, everything, failure, insert, postgres, replica, rows};
+use atoll_model::{ErrorKind, SiteEngine, SiteId, SqlType, Value};
+use atoll_ports::site::{Finished, Isolation, PreparedName};
+use std::path::Path;
+use std::time::{Duration, Instant};
+use tokio::net::TcpListener;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_scans_hear_of_a_crash() -> TestResult {
+    let mut server = Server::start().await?;
+    let site = postgres(1, &server.url("postgres"), &[])?;
+    all_hear_of_a_crash(&site, || server.crash()).await
+}
+
+#[tokio::test]
+async fn wrong_addresses() -> TestResult {
+    let server = Server::start().await?;
+    let closed = TcpListener::bind("127.0.0.1:0").await?.local_addr()?;
+    for (url, says) in [
+        (server.url("postgres").replace("s3cret", "wrong-one"), "password authentication failed for user \"postgres\""),
+        (server.url("nowhere"), "database \"nowhere\" does not exist"),
+        (format!("postgres://app:wrong-one@{closed}/d"), "refused"),
+        (format!("{}?sslmode=require", server.url("postgres")), "TLS"),
+    ] {
+        faults::wrong_address(&postgres(1, &url, &[])?, says).await;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn silent_host() -> TestResult {
+    faults::silent_host(|address, options| postgres(1, &format!("postgres://app@{address}/d"), options)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn crash_in_the_middle() -> TestResult {
+    let mut server = Server::start().await?;
+    let site = postgres(1, &server.url("postgres"), &[])?;
+    faults::crash_in_the_middle(&site, &mut server, Server::crash, Server::start_again).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn exhausted_pool() -> TestResult {
+    let server = Server::start().await?;
+    let site = postgres(1, &server.url("postgres"), &[("pool_size", "2"), ("pool_timeout", "100ms")])?;
+    let at = made(&site, 3).await?;
+    let [a, b] = faults::exhaust_pool(&site, &at).await?;
+    a.rollback();
+    assert!(reads(&site, &at).await?);
+    drop(b);
+    // However branches end, their connections are there again.
+    assert_eq!(faults::end_in_every_way(&site, &at).await?, 0);
+    assert!(reads(&site, &at).await?);
+    let sql = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'atoll'";
+    assert!(server.number("postgres", sql).await? <= 2 + 2);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn statements_given_up() -> TestResult {
+    let server = Server::start().await?;
+    let site = postgres(1, &server.url("postgres"), &[])?;
+    let waits = "SELECT count(*) FROM pg_locks WHERE NOT granted";
+    faults::statements_given_up(&site, async || server.number("postgres", waits).await).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lost_during_commit() -> TestResult {
+    let server = Server::start().await?;
+    let behind_proxy = async |command| {
+        let (proxy, armed) = cutting_proxy(server.address, command, ends_at_postgresql).await?;
+        Ok((postgres(1, &server.url("postgres").replace(&server.address.to_string(), &proxy.to_string()), &[])?, armed))
+    };
+    faults::lost_during_commit(["COMMIT", "PREPARE TRANSACTION"], behind_proxy).await
+}
+
+#[tokio::test]
+async fn prepared_transactions_disabled() -> TestResult {
+    let server = Server::start_with(&["max_prepared_transactions=0"]).await?;
+    let site = postgres(1, &server.url("postgres"), &[])?;
+    let at = made(&site, 1).await?;
+    let branch = begin(&site, Isolation::ReadCommitted).await?;
+    branch.apply(&at, vec![insert(7, "7@x", 1)]).await?;
+    let error = branch.prepare(&PreparedName::new("atoll_no:1")?).await.expect_err("it is disabled");
+    assert!(error.message().contains("site \"site1\" takes no prepared transactions"), "{error}");
+    assert!(error.hint_text().is_some_and(|hint| hint.contains("max_prepared_transactions")), "{error:?}");
+    // Transactions of this site alone go on.
+    let branch = begin(&site, Isolation::ReadCommitted).await?;
+    branch.apply(&at, vec![insert(8, "8@x", 1)]).await?;
+    branch.commit().await?;
+    let reader = begin(&site, Isolation::ReadCommitted).await?;
+    assert_eq!(rows(&*reader, &at, everything(&at)).await?, [account(0, "0@x", 100), account(8, "8@x", 1)]);
+    Ok(())
+}
+
+/// Questions for statistics wait for tables that a prepared transaction has locked; its end does not wait for them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn prepared_locks_and_statistics() -> TestResult {
+    let server = Server::start().await?;
+    let site = postgres(1, &server.url("postgres"), &[])?;
+    let copies = [made(&site, 1).await?, made(&site, 1).await?, made(&site, 1).await?];
+    let tables: Vec<String> = copies.iter().map(|at| format!("atoll.f{}", at.fragment)).collect();
+    let sql = format!(
+        "BEGIN; LOCK TABLE {} IN ACCESS EXCLUSIVE MODE; PREPARE TRANSACTION 'atoll_locks:1'",
+        tables.join(", ")
+    );
+    server.run("postgres", &sql).await?;
+    for at in &copies {
+        site.statistics(at.fragment);
+    }
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    let name = PreparedName::new("atoll_locks:1")?;
+    let ended = tokio::time::timeout(Duration::from_secs(10), site.finish(&name, true)).await??;
+    assert_eq!(ended, Finished::Now);
+    assert!(reads(&site, &copies[0]).await.is_ok());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn values_that_do_not_fit() -> TestResult {
+    let server = Server::start().await?;
+    let site = postgres(1, &server.url("postgres"), &[])?;
+    for (n, (ty, declared, value, kind)) in [
+        (SqlType::Date, "date", "infinity", ErrorKind::DatetimeOverflow),
+        (SqlType::Timestamp(None), "timestamp", "-infinity", ErrorKind::DatetimeOverflow),
+        (SqlType::Numeric(None), "numeric", "NaN", ErrorKind::NumericOutOfRange),
+        (SqlType::Numeric(None), "numeric", "1e30", ErrorKind::NumericOutOfRange),
+        (SqlType::Numeric(None), "numeric", "0.12345678901", ErrorKind::NumericOutOfRange),
+        (SqlType::Array(Box::new(SqlType::Int4)), "int[]", "{{1},{2}}", ErrorKind::NotSupported),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let name = format!("odd{n}");
+        let sql = format!(
+            "CREATE TABLE {name} (id int PRIMARY KEY, x {declared}); \
+             INSERT INTO {name} VALUES (1, NULL), (2, '{value}'), (3, NULL)"
+        );
+        server.run("postgres", &sql).await?;
+        let at = adopted(site.id(), &format!("public.{name}"), ty);
+        faults::unreadable_value(&site, &at, kind, &format!("{declared} {value}")).await?;
+    }
+    // The other way: text that is longer than the site allows, because somebody has changed the table there.
+    let at = made(&site, 0).await?;
+    let alter = format!("ALTER TABLE atoll.f{} ALTER COLUMN email TYPE varchar(3)", at.fragment);
+    server.run("postgres", &alter).await?;
+    let branch = begin(&site, Isolation::ReadCommitted).await?;
+    let outcome = branch.apply(&at, vec![insert(1, "too long", 1)]).await;
+    assert_eq!(failure(outcome), Some(ErrorKind::StringTooLong));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn adopted_tables() -> TestResult {
+    let server = Server::start().await?;
+    let site = postgres(1, &server.url("postgres"), &[])?;
+    let sql = "CREATE SCHEMA shop; CREATE TABLE shop.\"Orders\" (x text, id int PRIMARY KEY); \
+               INSERT INTO shop.\"Orders\" VALUES ('a', 1), ('B', 2), ('_', 3)";
+    server.run("postgres", sql).await?;
+    let at = adopted(site.id(), "shop.Orders", SqlType::Text);
+    let branch = begin(&site, Isolation::ReadCommitted).await?;
+    branch.define(&at, None).await?;
+    branch.apply(&at, vec![atoll_ports::site::RowChange::Insert(vec![Value::Int4(4), Value::Null])]).await?;
+    branch.commit().await?;
+    let reader = begin(&site, Isolation::ReadCommitted).await?;
+    assert_eq!(count(&*reader, &at, everything(&at)).await?, 4);
+    reader.rollback();
+    // It is the site's, and stays.
+    site.purge(at.fragment).await?;
+    assert_eq!(server.number("postgres", "SELECT count(*) FROM shop.\"Orders\"").await?, 4);
+
+    server
+        .run(
+            "postgres",
+            "CREATE TABLE bare (id int NOT NULL, x text); CREATE TABLE more (id int PRIMARY KEY, x text, y int)",
+        )
+        .await?;
+    for (name, ty, says) in [
+        ("shop.nothing", SqlType::Text, "There is no such table."),
+        ("shop.Orders", SqlType::Int8, "Its column \"x\" is of type text instead of bigint."),
+        ("public.bare", SqlType::Text, "It has no unique index on (id)."),
+        ("public.more", SqlType::Text, "It has a column \"y\" more."),
+    ] {
+        let want = Some((ErrorKind::DatatypeMismatch, says.to_owned()));
+        assert_eq!(faults::refusal(&site, &adopted(site.id(), name, ty)).await?, want);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn encryption() -> TestResult {
+    let mut server = Server::start().await?;
+    let tls = Path::new(env!("CARGO_MANIFEST_DIR")).join("../front/tests/front/tls");
+    let certificate = tls.join("cert.pem");
+    server.encrypt(&certificate, &tls.join("key.pem"))?;
+    server.crash();
+    server.start_again().await?;
+    let strict = format!("sslmode=verify-full&sslrootcert={}", certificate.display());
+    let at = replica(&accounts(), 0, SiteId(1));
+    for (mode, host, encrypted) in [
+        ("sslmode=disable", "127.0.0.1", 0),
+        ("sslmode=prefer", "127.0.0.1", 1),
+        ("sslmode=require", "127.0.0.1", 1),
+        (&strict, "localhost", 1),
+    ] {
+        let url = server.url("postgres").replace("127.0.0.1", host);
+        let site = postgres(1, &format!("{url}?{mode}&application_name=encrypted"), &[])?;
+        assert!(site.in_doubt().await?.is_empty());
+        let sql = "SELECT count(*) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) \
+                   WHERE ssl AND application_name = 'encrypted'";
+        assert_eq!(server.number("postgres", sql).await?, encrypted, "{mode}");
+        drop(site);
+        // The server takes a moment to see that a connection is closed.
+        let deadline = Instant::now() + Duration::from_secs(5);
+        while server.number("postgres", sql).await? > 0 {
+            assert!(Instant::now() < deadline, "a dropped site's connections stay");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+    // A certificate of another authority.
+    let other = tempfile::NamedTempFile::new()?;
+    std::fs::write(other.path(), OTHER_AUTHORITY)?;
+    let url = format!(
+        "{}?sslmode=verify-full&sslrootcert={}",
+        server.url("postgres").replace("127.0.0.1", "localhost"),
+        other.path().display()
+    );
+    let error = reads(&postgres(1, &url, &[])?, &at).await.expect_err("not its authority");
+    assert_eq!(error.kind(), ErrorKind::SiteUnavailable);
+    assert!(error.message().contains("certificate"), "{error}");
+    authority_that_comes_later(SiteEngine::Postgres, &url, &certificate, other.path()).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tables_of_another() -> TestResult {
+    let server = Server::start().await?;
+    let site = postgres(1, &server.url("postgres"), &[])?;
+    let other = postgres(1, &server.url("postgres"), &[("schema", "Another one")])?;
+    let key_in =
+        async |table: &str| server.number("postgres", &format!("SELECT id::bigint FROM \"Another one\".{table}")).await;
+    faults::tables_of_another(&site, &other, key_in).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broken_connections() -> TestResult {
+    let server = Server::start().await?;
+    let site = postgres(1, &server.url("postgres"), &[("idle_check", "1ms")])?;
+    let all = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE application_name = 'atoll'";
+    faults::broken_connections(&site, async || server.number("postgres", all).await).await
+}
