@@ -13,7 +13,6 @@ mod config;
 mod demo;
 mod free_port;
 mod gauges;
-mod groups;
 mod load;
 mod logging;
 mod password;

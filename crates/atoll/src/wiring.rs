@@ -20,7 +20,7 @@ use atoll_storage::{Store, StoreOptions};
 
 use crate::clock::Clock;
 use crate::config::ServeConfig;
-use crate::{cluster, groups, password, process};
+use crate::{cluster, password, process};
 
 /// All embedded sites of this process commit as one.
 const LOCAL: ParticipantId = ParticipantId(0);
@@ -141,7 +141,7 @@ impl Process for Alone {
     }
 
     async fn groups(&self) -> Vec<GroupInfo> {
-        groups::of(&*self.node).await
+        self.node.groups().await
     }
 
     async fn elect_leader(&self, group: &str, policy: Option<&str>) -> atoll_model::Result<GroupElection> {

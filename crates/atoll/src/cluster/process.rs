@@ -12,7 +12,6 @@ use atoll_ports::group::{GroupElection, GroupInfo};
 
 use super::current::Current;
 use super::term::{self, Terms};
-use crate::groups;
 
 /// This node.
 pub struct ThisNode {
@@ -60,7 +59,7 @@ impl Process for ThisNode {
 
     async fn groups(&self) -> Vec<GroupInfo> {
         let Some(current) = self.current() else { return vec![] };
-        groups::of(&*current).await
+        current.groups().await
     }
 
     async fn elect_leader(&self, group: &str, policy: Option<&str>) -> Result<GroupElection> {

@@ -300,10 +300,13 @@ type Metric<T> = (&'static str, &'static str, fn(&T) -> Option<f64>);
 const OF_GROUPS: [Metric<GroupInfo>; 4] = [
     ("atoll_group_up", "1 for a replica group that takes commits", |g| Some(g.problem.is_none().into())),
     ("atoll_group_spare_members", "Members that count for commits, beyond a quorum", |g| {
-        told(g, g.members.iter().filter(|member| member.role.votes()).count() as f64 - g.commit_quorum as f64)
+        let voters = g.members.iter().filter(|member| member.role.votes()).count();
+        is_told(g).then_some(voters as f64 - g.commit_quorum as f64)
     }),
-    ("atoll_group_elections_total", "Leaders that have begun to serve", |g| told(g, g.elections as f64)),
-    ("atoll_group_batches_total", "Batches of the log that are committed", |g| told(g, g.committed as f64)),
+    ("atoll_group_elections_total", "Leaders that have begun to serve", |g| is_told(g).then_some(g.elections as f64)),
+    ("atoll_group_batches_total", "Batches of the log that are committed", |g| {
+        is_told(g).then_some(g.committed as f64)
+    }),
 ];
 
 const OF_MEMBERS: [Metric<MemberInfo>; 5] = [
@@ -314,15 +317,15 @@ const OF_MEMBERS: [Metric<MemberInfo>; 5] = [
     ("atoll_member_crashes_total", "How often a member has stopped answering", |m| Some(m.crashes.into())),
 ];
 
-/// A figure, unless the group's driver has not answered: a counter that is 0 for a moment would be counted anew.
-fn told(group: &GroupInfo, figure: f64) -> Option<f64> {
-    (!group.members.is_empty()).then_some(figure)
+/// Whether a driver has told its figures. If not, they have no series: members would seem down, and counters to begin anew.
+fn is_told(group: &GroupInfo) -> bool {
+    group.epoch != 0
 }
 
 /// Figures of groups and members in Prometheus' text format. They are written as they are known now, so that what is gone leaves no series behind.
 pub(super) fn write_metrics(groups: &[GroupInfo], out: &mut String) {
     let mut members = vec![];
-    for group in groups {
+    for group in groups.iter().filter(|group| is_told(group)) {
         let labels = |member: &MemberInfo| format!("{},{}", label("group", &group.name), label("member", &member.name));
         members.extend(group.members.iter().map(|member| (labels(member), member)));
     }

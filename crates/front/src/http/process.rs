@@ -29,7 +29,7 @@ pub trait Process: Send + Sync {
         Err(alone("has no coordinator to elect"))
     }
 
-    /// The replica groups, without a long wait. One whose driver does not answer has that problem, and no members.
+    /// The replica groups, without a long wait. One without a driver that answers has that problem, and the epoch 0.
     async fn groups(&self) -> Vec<GroupInfo> {
         vec![]
     }

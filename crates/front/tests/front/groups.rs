@@ -93,7 +93,8 @@ async fn the_only_group_needs_no_name() {
 #[tokio::test]
 async fn one_of_several_groups_does_not_answer() {
     let problem = Some("its driver does not answer".into());
-    let silent = GroupInfo { name: "a \"b\"".into(), problem, leader: None, members: vec![], ..shop() };
+    let members = shop().members.into_iter().map(|member| MemberInfo { role: Role::Down, ..member }).collect();
+    let silent = GroupInfo { name: "a \"b\"".into(), problem, leader: None, epoch: 0, members, ..shop() };
     let (front, _fake) = open(Limits::default(), Arc::new(Grouped(vec![shop(), silent]))).await;
     for (path, body, code) in [
         ("/select-quorum", "{}", 400),
@@ -122,7 +123,9 @@ async fn one_of_several_groups_does_not_answer() {
     ] {
         assert!(text.lines().any(|known| known == line), "no {line} in\n{text}");
     }
-    for unknown in [r#"elections_total{group="a"#, r#"latency_seconds{group="shop",member="m3"}"#] {
+    for unknown in
+        [r#"elections_total{group="a"#, r#"member_up{group="a"#, r#"latency_seconds{group="shop",member="m3"}"#]
+    {
         assert!(!text.contains(unknown), "{unknown} in\n{text}");
     }
 }
