@@ -21,7 +21,8 @@ const ROWS: usize = 256;
 /// Makes a learner of a member.
 pub(super) async fn run(driver: &Driver, member: &Member, history: &History) -> Result<()> {
     let best = |state: &State| {
-        let donors = state.those(|progress| progress.votes() && !progress.differs).filter(|known| known.problem.is_none());
+        let donors =
+            state.those(|progress| progress.votes() && !progress.differs).filter(|known| known.problem.is_none());
         // A follower, if one is about as far as the leader.
         let rank = |known: &&super::driver::Known| {
             (known.applied.min(state.horizon()), state.leader() != Some(known.member.id()))

@@ -198,12 +198,12 @@ async fn of_triggers(link: &Link, layout: &Layout) -> Result<Vec<Flaw>> {
 
 /// Whether the user itself has the privilege without which MySQL lists no triggers, and does not say so.
 async fn sees_triggers(link: &Link, layout: &Layout) -> Result<bool> {
+    let granted = "PRIVILEGE_TYPE = 'TRIGGER' AND REPLACE(GRANTEE, '''', '') = REPLACE(CURRENT_USER(), '''', '')";
+    // No derived table: MySQL would print the condition to push it down, with quotes that it could not read again in the session's mode.
     let sql = format!(
-        "SELECT 1 FROM (SELECT GRANTEE, PRIVILEGE_TYPE FROM information_schema.USER_PRIVILEGES \
-         UNION ALL SELECT GRANTEE, PRIVILEGE_TYPE FROM information_schema.SCHEMA_PRIVILEGES \
-         WHERE {} LIKE TABLE_SCHEMA ESCAPE '\\' \
-         UNION ALL SELECT GRANTEE, PRIVILEGE_TYPE FROM information_schema.TABLE_PRIVILEGES WHERE {}) p \
-         WHERE PRIVILEGE_TYPE = 'TRIGGER' AND REPLACE(GRANTEE, '''', '') = REPLACE(CURRENT_USER(), '''', '')",
+        "SELECT 1 FROM information_schema.USER_PRIVILEGES WHERE {granted} \
+         UNION ALL SELECT 1 FROM information_schema.SCHEMA_PRIVILEGES WHERE {granted} AND {} LIKE TABLE_SCHEMA ESCAPE '\\' \
+         UNION ALL SELECT 1 FROM information_schema.TABLE_PRIVILEGES WHERE {granted} AND {}",
         literal(&layout.schema),
         is_table(layout, "TABLE_SCHEMA", "TABLE_NAME")
     );

@@ -32,8 +32,8 @@ const TABLE: &str = "WITH RECURSIVE below(id) AS ( \
          WHERE contype = 'f' AND conparentid = 0 AND (conrelid IN (TABLE family) OR confrelid IN (TABLE family)) \
          UNION ALL SELECT '%2$s is unlogged', 'ALTER TABLE %2$s SET LOGGED', relname, oid FROM pg_class \
          WHERE oid IN (TABLE below) AND relkind = 'r' AND relpersistence = 'u') \
-     SELECT format(what, name, o.identity), format(mend, name, o.identity) \
-     FROM found, pg_identify_object('pg_class'::regclass, owner, 0) o ORDER BY what = '%2$s is unlogged', 1";
+     SELECT format(what, f.name, o.identity), format(mend, f.name, o.identity) \
+     FROM found f, pg_identify_object('pg_class'::regclass, owner, 0) o ORDER BY what = '%2$s is unlogged', 1";
 
 /// Makes sure that the database takes writes, flushes them, and gets none from elsewhere.
 pub(super) async fn check_server(site: &Shared) -> Result<()> {
