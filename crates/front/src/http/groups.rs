@@ -22,6 +22,7 @@ pub(super) struct Groups {
     groups: Vec<GroupStatus>,
     /// Of the first one, if there is any.
     #[serde(flatten)]
+    #[schema(value_type = Primary)]
     first: Option<Primary>,
 }
 
@@ -38,8 +39,10 @@ struct Primary {
     #[schema(example = "m1")]
     current_master: Option<String>,
     /// Whether that is the first of its `members`.
+    #[schema(required = false)]
     master_is_original: bool,
     /// Its other members, also those that are down.
+    #[schema(required = false)]
     replicas: Vec<String>,
 }
 
