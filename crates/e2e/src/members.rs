@@ -109,10 +109,14 @@ impl Host {
         self.ask(&member.database, &format!("{all} WHERE table_schema {schemas} ORDER BY 1"))
     }
 
-    /// Those of them that Atoll has made for fragments.
+    /// Those of them that Atoll has made for fragments; the log of a group is none.
     pub fn fragments(&self, member: &Member) -> Vec<String> {
-        let is_fragment = |table: &String| table.split_once(".f").is_some_and(|(_, id)| id.parse::<u64>().is_ok());
-        self.tables(member).into_iter().filter(is_fragment).collect()
+        let all = self.either(
+            "SELECT table_name AS name, table_comment AS about FROM information_schema.tables WHERE table_schema = database()",
+            "SELECT oid::regclass::text AS name, obj_description(oid, 'pg_class') AS about FROM pg_class WHERE relkind = 'r'",
+        );
+        let chosen = "about LIKE 'Atoll: fragment %' AND about NOT LIKE '% log of replica group %'";
+        self.ask(&member.database, &format!("SELECT name FROM ({all}) AS t WHERE {chosen} ORDER BY 1"))
     }
 
     /// Leaves a member's database as it was made.

@@ -111,10 +111,11 @@ fn changed(bed: &mut Bed) {
     bed.run("INSERT INTO users VALUES (4, 4)");
     bed.settle();
     bed.behind(2, "UPDATE users SET n = 0 WHERE id = 1; DELETE FROM users WHERE id = 2");
-    let mut found = findings(&mut bed.client);
-    found.sort();
-    let expected = ["users,users,m2,different,(id)=(1),", "users,users,m2,missing,(id)=(2),"];
-    assert!(found.len() == 2 && found.iter().zip(expected).all(|(row, start)| row.starts_with(start)), "{found:#?}");
+    let found = findings(&mut bed.client);
+    assert!(
+        found.len() == 1 && found[0].starts_with("users,users,g,") && found[0].contains(",member m2,"),
+        "{found:#?}"
+    );
 
     // A change that does not fit has the member built anew, which mends the other row as well.
     bed.run("UPDATE users SET n = 20 WHERE id = 2");
@@ -123,7 +124,7 @@ fn changed(bed: &mut Bed) {
 
     bed.down(3);
     let found = findings(&mut bed.client);
-    assert!(found.len() == 1 && found[0].contains(",m3,unavailable,"), "{found:#?}");
+    assert!(found.len() == 1 && found[0].contains(",member m3,"), "{found:#?}");
     bed.up(3);
     bed.run("DROP TABLE users");
     bed.settle();

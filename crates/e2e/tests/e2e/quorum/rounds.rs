@@ -106,7 +106,7 @@ impl Stage for Servers {
             Fault::Connections => {
                 for _ in 0..30 {
                     // Where it hurts: between an entry of the log and its effect.
-                    let words = *rng.pick(&["COMMIT", "PREPARE", "atoll_applied"]);
+                    let words = *rng.pick(&["COMMIT", "PREPARE", "INSERT"]);
                     way.end_one_at(words, rng.chance(50));
                     if rng.chance(50) {
                         way.end_any(rng);

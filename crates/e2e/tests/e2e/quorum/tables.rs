@@ -146,9 +146,11 @@ fn leave_nothing(bed: &mut Bed) {
     (1..=3).for_each(|n| until(NOTHING, || bed.fragments(n)));
     until(true, || bed.client.query("DROP SITE g").is_ok());
     assert_eq!(bed.rows("SELECT name FROM atoll.groups"), NOTHING);
-    for n in 1..=3 {
-        let logs = bed.host.tables(&bed.members[n - 1]).into_iter().filter(|table| table.ends_with("log"));
-        logs.for_each(|log| until(["0"], || bed.behind(n, &format!("SELECT count(*) FROM {log}"))));
+    for member in &bed.members {
+        // What stays is what any site has for itself.
+        until(NOTHING, || {
+            bed.host.tables(member).into_iter().filter(|table| !table.contains(".atoll_")).collect::<Vec<_>>()
+        });
     }
     // A group of the same name and members knows nothing of the old one.
     bed.three();
