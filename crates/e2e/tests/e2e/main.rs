@@ -19,6 +19,7 @@ mod failover_example;
 mod faults;
 mod flights;
 mod hostile;
+mod implicit_blocks;
 mod isolation;
 mod kafka;
 mod layering;

@@ -130,7 +130,7 @@ impl SqlSession {
             return Err(Error::new(ErrorKind::Syntax, "DECLARE declares one cursor, FOR a query"));
         };
         let hold = *hold == Some(true);
-        if !hold && !self.current.is_explicit() {
+        if !hold && !self.is_in_block() {
             return Err(Error::new(
                 ErrorKind::NoActiveTransaction,
                 "DECLARE CURSOR can only be used in transaction blocks",

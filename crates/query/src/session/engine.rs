@@ -139,6 +139,7 @@ impl Shared {
             settings_before: None,
             current: Current::default(),
             block_options: None,
+            is_implicit_block: false,
             named: Arc::default(),
             sent: Arc::default(),
             cursors: HashMap::new(),

@@ -1,7 +1,6 @@
 //! Sessions: what a client's statements mean in their order.
 //!
-//! A statement is parsed once, bound to a [`bound::Bound`] when it is prepared, and run as often as asked. Whatever fails inside a
-//! transaction block marks the block as failed.
+//! A statement is parsed once, bound to a [`bound::Bound`] when it is prepared, and run as often as asked. Whatever fails inside a transaction block marks the block as failed.
 
 mod access;
 mod activity;
@@ -35,6 +34,7 @@ mod plans;
 mod preparing;
 mod query;
 mod role;
+mod set;
 pub(crate) mod settings;
 mod shared;
 pub(crate) mod sql;
@@ -85,6 +85,8 @@ pub(crate) struct SqlSession {
     current: Current,
     /// Options of the transaction block, until its first statement fixes them.
     block_options: Option<BranchOptions>,
+    /// Several statements have come in one text, and are a block without BEGIN.
+    is_implicit_block: bool,
     /// By PREPARE.
     named: listed::Statements,
     /// By the client's protocol.
@@ -217,8 +219,7 @@ impl SqlSession {
         let bound =
             prepared.plan.clone().downcast::<Bound>().map_err(|_| Error::internal("a plan of another engine"))?;
         self.take_over_settings();
-        // What is not on the way of a keyed statement is boxed here and in `run_bound`: this future is made for every statement,
-        // and as large as the largest that it holds.
+        // What is not on the way of a keyed statement is boxed here and in `run_bound`: this future is made for every statement, and as large as the largest that it holds.
         if matches!(bound.kind, Kind::Control) {
             return Box::pin(self.control(&bound, &prepared.sql, &params)).await;
         }
@@ -429,6 +430,7 @@ impl Session for SqlSession {
             self.notice("NOTICE", "42622", format!("identifier \"{name}\" will be truncated to \"{cut}\""));
         }
         let statement = |item: parse::Item| Parsed { sql: sql[item.text].into(), tree: Arc::new(item.statement) };
+        self.is_implicit_block |= parsed.len() > 1;
         let is_plain = matches!(&parsed[..], [only] if only.cut.is_empty());
         let statements: Vec<Parsed> = parsed.into_iter().map(statement).collect();
         if is_plain {
@@ -527,6 +529,7 @@ impl Session for SqlSession {
     }
 
     async fn sync(&mut self, failed: bool) -> Result<()> {
+        self.is_implicit_block = false;
         let ended = if self.current.is_explicit() { Ok(()) } else { self.end_statement(failed).await };
         self.listed.rests(self.current.status());
         ended

@@ -40,7 +40,7 @@ impl SqlSession {
                 ));
             }
         }
-        if local && !self.current.is_explicit() {
+        if local && !self.is_in_block() {
             self.notice("WARNING", "25P01", "SET LOCAL can only be used in transaction blocks");
             return Ok(());
         }

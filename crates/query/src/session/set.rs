@@ -1,0 +1,200 @@
+//! SET: of settings, and of the modes of a transaction block.
+
+use super::SqlSession;
+use super::settings;
+use crate::syntax::fold;
+use atoll_model::{Error, ErrorKind, Result};
+use atoll_ports::site::BranchOptions;
+use datafusion::sql::sqlparser::ast::{
+    ContextModifier, Expr, Set, TransactionAccessMode, TransactionIsolationLevel, TransactionMode, Value as Literal,
+};
+use std::sync::Arc;
+
+impl SqlSession {
+    /// Whether the transaction outlasts the statement: behind BEGIN, or among the statements of one text.
+    pub(super) fn is_in_block(&self) -> bool {
+        self.is_implicit_block || self.current.is_explicit()
+    }
+
+    /// Runs SET.
+    pub(super) fn set(&mut self, set: &Set) -> Result<()> {
+        match set {
+            Set::SingleAssignment { variable, values, scope, .. } => {
+                let name = variable.to_string().replace('"', "");
+                let value = match values.as_slice() {
+                    [one] if is_default(one) => None,
+                    many => Some(many.iter().map(setting_value).collect::<Vec<_>>().join(", ")),
+                };
+                if name.eq_ignore_ascii_case("transaction_isolation") && self.is_in_block() {
+                    let level = value.as_deref().and_then(|v| settings::isolation(&v.to_lowercase()));
+                    let Some(level) = level else {
+                        return Err(Error::new(ErrorKind::InvalidParameterValue, "unknown isolation level"));
+                    };
+                    return self.change_block(|o| o.isolation = level);
+                }
+                if name.eq_ignore_ascii_case("transaction_read_only") && self.is_in_block() {
+                    let mut probe = self.settings.as_ref().clone();
+                    probe.set("transaction_read_only", value.as_deref())?;
+                    let on = probe.get("transaction_read_only")? == "on";
+                    return self.change_block(|o| o.read_only = on);
+                }
+                if name.eq_ignore_ascii_case("atoll.read_consistency") && self.is_in_block() {
+                    self.set_one(&name, value.as_deref(), *scope == Some(ContextModifier::Local))?;
+                    let consistency = self.settings.read_consistency();
+                    return self.change_block(|o| o.read_consistency = consistency);
+                }
+                self.set_one(&name, value.as_deref(), *scope == Some(ContextModifier::Local))
+            }
+            Set::SetTimeZone { value, local } => {
+                let value = match value {
+                    Expr::Interval(ahead) => Some(hours(&ahead.value)?),
+                    value => {
+                        (!is_default(value)).then(|| setting_value(value)).filter(|v| !v.eq_ignore_ascii_case("local"))
+                    }
+                };
+                self.set_one("TimeZone", value.as_deref(), *local)
+            }
+            Set::SetNames { charset_name, .. } => {
+                Arc::make_mut(&mut self.settings).set("client_encoding", Some(&charset_name.value))
+            }
+            Set::SetNamesDefault {} => Arc::make_mut(&mut self.settings).set("client_encoding", None),
+            Set::SetTransaction { modes, session: true, .. } => {
+                for mode in modes {
+                    match mode {
+                        TransactionMode::IsolationLevel(level) => {
+                            let level = level.to_string().to_lowercase();
+                            Arc::make_mut(&mut self.settings).set("default_transaction_isolation", Some(&level))?;
+                        }
+                        TransactionMode::AccessMode(access) => {
+                            let on = matches!(access, TransactionAccessMode::ReadOnly);
+                            Arc::make_mut(&mut self.settings)
+                                .set("default_transaction_read_only", Some(if on { "on" } else { "off" }))?;
+                        }
+                    }
+                }
+                Ok(())
+            }
+            Set::SetTransaction { modes, .. } => {
+                if !self.is_in_block() {
+                    self.notice("WARNING", "25P01", "SET TRANSACTION can only be used in transaction blocks");
+                    return Ok(());
+                }
+                let modes = modes.clone();
+                let mut options = self.block_options.unwrap_or_else(|| self.options());
+                apply_modes(&mut options, &modes)?;
+                self.change_block(|o| *o = options)
+            }
+            Set::SetRole { context_modifier, role_name } => {
+                // NONE is parsed as no name.
+                let role = role_name.as_ref().map(fold);
+                self.set_role(role.as_deref(), *context_modifier == Some(ContextModifier::Local))
+            }
+            Set::SetSessionAuthorization(_) => Err(Error::unsupported("SET SESSION AUTHORIZATION is not supported")
+                .hint("Use SET ROLE, or connect as that user.")),
+            other => Err(Error::unsupported(format!("{other} is not supported"))),
+        }
+    }
+
+    fn set_one(&mut self, name: &str, value: Option<&str>, local: bool) -> Result<()> {
+        if name.eq_ignore_ascii_case("role") {
+            return self.set_role(value.filter(|role| !role.eq_ignore_ascii_case("none")), local);
+        }
+        if !local {
+            return Arc::make_mut(&mut self.settings).set(name, value);
+        }
+        if self.is_in_block() {
+            return Arc::make_mut(&mut self.settings).set_local(name, value);
+        }
+        self.notice("WARNING", "25P01", "SET LOCAL can only be used in transaction blocks");
+        self.settings.as_ref().clone().set(name, value)
+    }
+
+    /// Changes the options of a transaction block that has not run a statement yet.
+    fn change_block(&mut self, change: impl FnOnce(&mut BranchOptions)) -> Result<()> {
+        let before = self.block_options.unwrap_or_else(|| self.options());
+        let mut options = before;
+        change(&mut options);
+        let modes = |o: &BranchOptions| (o.isolation, o.read_only, o.read_consistency);
+        if modes(&options) == modes(&before) {
+            return Ok(());
+        }
+        let what = if options.read_consistency == before.read_consistency {
+            "TRANSACTION ISOLATION LEVEL"
+        } else {
+            "atoll.read_consistency"
+        };
+        if self.current.is_used() {
+            return Err(Error::new(
+                ErrorKind::ActiveTransaction,
+                format!("SET {what} must be called before any query"),
+            ));
+        }
+        if self.current.savepoints() > 0 {
+            return Err(Error::new(
+                ErrorKind::ActiveTransaction,
+                format!("SET {what} must not be called in a subtransaction"),
+            ));
+        }
+        self.block_options = Some(options);
+        // An implicit block has no transaction before its first query.
+        if self.current.is_explicit() {
+            self.current.rollback();
+            let cluster = self.engine.cluster.clone();
+            self.current.begin_block(|| cluster.begin(options));
+        }
+        Ok(())
+    }
+}
+
+/// The hours of an interval, as a setting has them.
+fn hours(interval: &Expr) -> Result<String> {
+    let text = setting_value(interval);
+    let ahead = atoll_model::text::parse_interval(&text)?;
+    if ahead.months != 0 || ahead.days != 0 {
+        let message = format!("invalid value for parameter \"TimeZone\": \"{text}\"");
+        return Err(Error::new(ErrorKind::InvalidParameterValue, message).hint("A time zone has no months or days."));
+    }
+    Ok((ahead.micros as f64 / 3.6e9).to_string())
+}
+
+pub(super) fn apply_modes(options: &mut BranchOptions, modes: &[TransactionMode]) -> Result<()> {
+    use atoll_ports::site::Isolation;
+    for mode in modes {
+        match mode {
+            TransactionMode::AccessMode(access) => {
+                options.read_only = matches!(access, TransactionAccessMode::ReadOnly);
+            }
+            TransactionMode::IsolationLevel(level) => {
+                options.isolation = match level {
+                    TransactionIsolationLevel::ReadUncommitted | TransactionIsolationLevel::ReadCommitted => {
+                        Isolation::ReadCommitted
+                    }
+                    TransactionIsolationLevel::RepeatableRead => Isolation::RepeatableRead,
+                    TransactionIsolationLevel::Serializable => Isolation::Serializable,
+                    TransactionIsolationLevel::Snapshot => {
+                        return Err(Error::new(ErrorKind::Syntax, "isolation level SNAPSHOT")
+                            .hint("PostgreSQL's name for it is REPEATABLE READ."));
+                    }
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+fn is_default(expr: &Expr) -> bool {
+    matches!(expr, Expr::Identifier(i) if i.value.eq_ignore_ascii_case("default"))
+}
+
+fn setting_value(expr: &Expr) -> String {
+    match expr {
+        Expr::Value(v) => match &v.value {
+            Literal::SingleQuotedString(s) | Literal::EscapedStringLiteral(s) | Literal::DoubleQuotedString(s) => {
+                s.clone()
+            }
+            other => other.to_string(),
+        },
+        Expr::Identifier(i) => i.value.clone(),
+        other => other.to_string(),
+    }
+}
