@@ -31,7 +31,7 @@ pub(super) fn of_expr(
         Expr::Case(case) => {
             case.when_then_expr.iter().map(|(_, then)| &**then).chain(case.else_expr.as_deref()).find_map(of)
         }
-        Expr::ScalarFunction(call) if matches!(call.name(), "coalesce" | "nullif" | "atoll_plain") => {
+        Expr::ScalarFunction(call) if matches!(call.name(), "coalesce" | "nullif" | "atoll_nullif" | "atoll_plain") => {
             call.args.iter().find_map(of)
         }
         _ => declared(),

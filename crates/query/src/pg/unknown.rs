@@ -11,7 +11,8 @@ use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::expr::{Cast, InList};
 use datafusion::logical_expr::{
-    Between, BinaryExpr, Case, Expr, ExprSchemable, LogicalPlan, Operator, Projection, Union, Unnest,
+    Between, BinaryExpr, Case, Expr, ExprSchemable, LogicalPlan, Operator, Projection, Union, Unnest, WindowFrameBound,
+    WindowFrameUnits,
 };
 use datafusion::optimizer::AnalyzerRule;
 use std::sync::Arc;
@@ -238,6 +239,10 @@ fn by_keys(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         }
         Expr::ScalarFunction(call) => {
             let (value, other) = (&call.args[0], &call.args[1]);
+            if let Some(key) = super::functions::order_key(&ty).filter(|_| value.is_volatile()) {
+                let args = vec![value.clone(), resolve(other.clone(), &ty)?];
+                return Ok(Transformed::yes(super::functions::keyed_nullif(key, args)));
+            }
             let differ = Expr::BinaryExpr(BinaryExpr::new(
                 keyed(value.clone())?,
                 Operator::IsDistinctFrom,
@@ -288,6 +293,17 @@ fn typed(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
                 || call.params.order_by.iter().any(|key| order_key(&key.expr).is_some()) =>
         {
             let params = &mut call.params;
+            // DataFusion has no ranges of keys that are bytes; without offsets, groups are the same rows.
+            let frame = &mut params.window_frame;
+            let of_bytes = |key: &Expr| sql_type(key, schema).is_some_and(|ty| origins::is_keyed_text(&ty));
+            let is_plain = |bound: &WindowFrameBound| bound.is_unbounded() || *bound == WindowFrameBound::CurrentRow;
+            if frame.units == WindowFrameUnits::Range
+                && params.order_by.first().is_some_and(|key| of_bytes(&key.expr))
+                && is_plain(&frame.start_bound)
+                && is_plain(&frame.end_bound)
+            {
+                frame.units = WindowFrameUnits::Groups;
+            }
             for expr in params.partition_by.iter_mut().chain(params.order_by.iter_mut().map(|key| &mut key.expr)) {
                 if let Some(ty) = sql_type(expr, schema) {
                     *expr = compared(std::mem::take(expr), &ty);

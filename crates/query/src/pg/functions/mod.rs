@@ -36,7 +36,7 @@ pub use session::{SessionAccess, SessionHooks, expression_asks_session, plan_ask
 
 pub(crate) use advisory::{AdvisoryCall, AdvisoryScope};
 pub(crate) use aggregates::SUM_FUNCTION;
-pub(crate) use choices::plain;
+pub(crate) use choices::{keyed_nullif, plain};
 pub(crate) use extremes::{MAX, MIN};
 pub(crate) use numeric::from_float;
 pub(crate) use operators::{alike, call, order_key};

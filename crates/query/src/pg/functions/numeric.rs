@@ -1,8 +1,8 @@
 //! Arithmetic of `numeric`, rounding, and the functions of mathematics with PostgreSQL's domains.
 //!
 //! Invariant: a quotient of numerics has [`QUOTIENT_SCALE`] digits after the point, rounded half away from zero; what does not fit 38
-//! digits with them is an error (22003), never a rounded or wrapped number. A literal second argument of `round` and `trunc` is the
-//! scale of the result.
+//! digits with them is an error (22003), never a rounded or wrapped number, and so is what they leave nothing of. A literal second
+//! argument of `round` and `trunc` is the scale of the result.
 
 use super::datetime::float;
 use super::powers::{self, Fixed};
@@ -16,6 +16,8 @@ use datafusion::common::ScalarValue;
 pub const QUOTIENT_SCALE: i8 = 20;
 /// Those of roots, powers and logarithms of numerics. Of constants, so many digits count, however small the result is.
 const POWER_SCALE: i8 = 16;
+/// The most that a numeric has.
+const MAX_SCALE: i8 = 38;
 
 pub(super) fn out_of_range() -> Error {
     Error::new(ErrorKind::NumericOutOfRange, "value out of range")
@@ -44,8 +46,18 @@ fn divide(a: &Value, b: &Value, scale: i8) -> Result<i128> {
     if b == 0 {
         return Err(by_zero());
     }
-    let shift = i32::from(scale) - i32::from(sa) + i32::from(sb);
-    let (mut n, mut d) = (i256::from_i128(a), i256::from_i128(b));
+    ratio(i256::from_i128(a), i256::from_i128(b), i32::from(scale) - i32::from(sa) + i32::from(sb))
+}
+
+/// `a * b` with so many digits, rounded half away from zero.
+fn multiply(a: &Value, b: &Value, scale: i8) -> Result<i128> {
+    let ((a, sa), (b, sb)) = (decimal(a), decimal(b));
+    let product = i256::from_i128(a).checked_mul(i256::from_i128(b)).ok_or_else(out_of_range)?;
+    ratio(product, i256::ONE, i32::from(scale) - i32::from(sa) - i32::from(sb))
+}
+
+/// `n * 10^shift / d`, rounded half away from zero.
+fn ratio(mut n: i256, mut d: i256, shift: i32) -> Result<i128> {
     let by = ten(shift.unsigned_abs()).ok_or_else(out_of_range)?;
     if shift >= 0 {
         n = n.checked_mul(by).ok_or_else(out_of_range)?;
@@ -55,12 +67,39 @@ fn divide(a: &Value, b: &Value, scale: i8) -> Result<i128> {
     let (q, r) = (n.checked_div(d).ok_or_else(out_of_range)?, n.checked_rem(d).ok_or_else(out_of_range)?);
     let twice = r.wrapping_abs().checked_mul(i256::from_i128(2)).ok_or_else(out_of_range)?;
     let q = if twice >= d.wrapping_abs() {
-        let away = if (a < 0) == (b < 0) { i256::ONE } else { i256::MINUS_ONE };
+        let away = if n.is_negative() == d.is_negative() { i256::ONE } else { i256::MINUS_ONE };
         q.checked_add(away).ok_or_else(out_of_range)?
     } else {
         q
     };
+    if q == i256::ZERO && n != i256::ZERO {
+        return Err(underflow(QUOTIENT_SCALE));
+    }
     fit(q.to_i128())
+}
+
+/// The scale of a quotient of two literals, if [`QUOTIENT_SCALE`] would leave less than ten of its digits.
+pub(super) fn scale_of_small_quotient(a: &ScalarValue, b: &ScalarValue) -> Option<i8> {
+    let number = |literal: &ScalarValue| match literal {
+        ScalarValue::Decimal128(Some(unscaled), _, scale) => Some(Value::Numeric(*unscaled, *scale)),
+        ScalarValue::Int64(Some(n)) => Some(Value::Int8(*n)),
+        ScalarValue::Int32(Some(n)) => Some(Value::Int4(*n)),
+        _ => None,
+    };
+    let digits = divide(&number(a)?, &number(b)?, MAX_SCALE).ok()?.unsigned_abs().checked_ilog10()? + 1;
+    let zeros = MAX_SCALE - i8::try_from(digits).ok()?;
+    (zeros > QUOTIENT_SCALE - 10).then(|| (zeros + POWER_SCALE).min(MAX_SCALE))
+}
+
+/// Whether the exact product has more digits behind the point than a numeric can.
+pub(super) fn is_product_too_fine(a: &SqlType, b: &SqlType) -> bool {
+    scale_of(a) + scale_of(b) > MAX_SCALE
+}
+
+fn underflow(scale: i8) -> Error {
+    Error::new(ErrorKind::NumericOutOfRange, "value out of range: underflow")
+        .detail(format!("It is smaller than what a computed numeric has {scale} digits behind the point for."))
+        .hint("Of double precision, it is a number.")
 }
 
 fn fit(value: Option<i128>) -> Result<i128> {
@@ -193,11 +232,7 @@ fn real(
             let (result, scale) = (of_numerics(&inputs)?, scale_of(call.result));
             let rounded = fit(Some(result.round(scale)?))?;
             if rounded == 0 && !result.is_zero() && !is_whole_power(name, &inputs) {
-                return Err(Error::new(ErrorKind::NumericOutOfRange, "value out of range: underflow")
-                    .detail(format!(
-                        "It is smaller than what a computed numeric has {scale} digits behind the point for."
-                    ))
-                    .hint("Of double precision, it is a number."));
+                return Err(underflow(scale));
             }
             return Ok(Value::Numeric(rounded, scale));
         }
@@ -264,8 +299,19 @@ fn logarithm(x: f64) -> Result<f64> {
 
 pub(super) fn functions() -> Vec<Scalar> {
     vec![
-        Scalar::new("atoll_div", 2..=2, SqlType::Numeric(Some((38, QUOTIENT_SCALE))), |_, args| {
-            divide(&args[0], &args[1], QUOTIENT_SCALE).map(|v| Value::Numeric(v, QUOTIENT_SCALE))
+        // A third argument is the scale.
+        Scalar::new("atoll_div", 2..=3, SqlType::Numeric(None), |call, args| {
+            let scale = scale_of(call.result);
+            divide(&args[0], &args[1], scale).map(|v| Value::Numeric(v, scale))
+        })
+        .returning_by_literal(|_, literals| match literals.get(2) {
+            Some(Some(ScalarValue::Int16(Some(scale)))) => {
+                Ok(SqlType::Numeric(Some((38, i8::try_from(*scale).unwrap_or(MAX_SCALE)))))
+            }
+            _ => Ok(SqlType::Numeric(Some((38, QUOTIENT_SCALE)))),
+        }),
+        Scalar::new("atoll_mul", 2..=2, SqlType::Numeric(Some((38, QUOTIENT_SCALE))), |_, args| {
+            multiply(&args[0], &args[1], QUOTIENT_SCALE).map(|v| Value::Numeric(v, QUOTIENT_SCALE))
         }),
         Scalar::new("div", 2..=2, SqlType::Numeric(Some((38, 0))), |_, args| {
             let ((a, sa), (b, sb)) = (decimal(&args[0]), decimal(&args[1]));

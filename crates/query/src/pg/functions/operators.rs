@@ -4,6 +4,7 @@
 //! statement fails with PostgreSQL's error; operands that no operator of PostgreSQL takes together are refused (42883) instead of
 //! being turned into text or numbers silently.
 
+use super::numeric::{is_product_too_fine, scale_of_small_quotient};
 use super::regular::translate as regular_expression;
 use super::scalar::Scalar;
 use crate::pg::{casts, unknown};
@@ -12,7 +13,7 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{DFSchema, DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::expr::{Cast, Placeholder, ScalarFunction};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Operator, ScalarUDF, cast};
+use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Operator, ScalarUDF, cast, lit};
 use datafusion::sql::sqlparser::ast::BinaryOperator as Op;
 use std::sync::{Arc, OnceLock};
 
@@ -251,7 +252,13 @@ fn typed(
                 _ if a == Family::Number && b == Family::Number => {
                     let decimal = matches!(l, SqlType::Numeric(_)) || matches!(r, SqlType::Numeric(_));
                     if op == Op::Divide && decimal && !is_float(&l) && !is_float(&r) {
-                        return planned(call("atoll_div", vec![left, right]));
+                        let scale =
+                            left.as_literal().zip(right.as_literal()).and_then(|(a, b)| scale_of_small_quotient(a, b));
+                        let scale = scale.map(|scale| lit(i16::from(scale)));
+                        return planned(call("atoll_div", [left, right].into_iter().chain(scale).collect()));
+                    }
+                    if op == Op::Multiply && is_product_too_fine(&l, &r) {
+                        return planned(call("atoll_mul", vec![left, right]));
                     }
                     if op == Op::Modulo && (is_float(&l) || is_float(&r)) {
                         return Err(undefined(&l, "%", &r));
@@ -336,7 +343,7 @@ fn typed(
                 Some(pattern) => {
                     let pattern =
                         regular_expression(pattern, "").map_err(|e| DataFusionError::External(Box::new(e)))?;
-                    datafusion::logical_expr::lit(pattern)
+                    lit(pattern)
                 }
                 // SIMILAR TO has made one already.
                 None if matches!(&right, Expr::ScalarFunction(f) if f.name() == "atoll_similar_pattern") => right,
@@ -369,6 +376,10 @@ fn json_function(op: &Op) -> Option<&'static str> {
 
 /// A call of one of the functions behind operators.
 pub(crate) fn call(name: &'static str, args: Vec<Expr>) -> Expr {
+    Expr::ScalarFunction(ScalarFunction::new_udf(function(name), args))
+}
+
+pub(super) fn function(name: &'static str) -> Arc<ScalarUDF> {
     static FUNCTIONS: OnceLock<Vec<Arc<ScalarUDF>>> = OnceLock::new();
     let functions = FUNCTIONS.get_or_init(|| {
         let all: Vec<Scalar> = super::json::functions()
@@ -380,9 +391,7 @@ pub(crate) fn call(name: &'static str, args: Vec<Expr>) -> Expr {
             .collect();
         all.into_iter().map(|f| Arc::new(f.into())).collect()
     });
-    let function =
-        functions.iter().find(|f| f.name() == name).expect("the names used here are defined in those modules");
-    Expr::ScalarFunction(ScalarFunction::new_udf(function.clone(), args))
+    functions.iter().find(|f| f.name() == name).expect("the names used here are defined in those modules").clone()
 }
 
 #[cfg(test)]
