@@ -4,7 +4,7 @@
 //! adds ids and fragments.
 
 use super::kinds::{self, Periods};
-use super::{Binder, Bound, Step, fragment, options, relation_name, sequence, types, undefined_table};
+use super::{Binder, Bound, Step, fragment, options, parameters, relation_name, sequence, types, undefined_table};
 use crate::pg::parse::{CreateTable, Like};
 use crate::pg::rewrite::names::shown;
 use crate::syntax::fold;
@@ -250,7 +250,7 @@ impl Binder<'_> {
         collect_ctes(&create.query, &mut ctes);
         let mut depends_on = vec![];
         self.relations_read(&*create.query, &ctes, &mut depends_on);
-        Ok(Bound::one(
+        let mut bound = Bound::one(
             "CREATE VIEW",
             CatalogCommand::CreateView {
                 name,
@@ -259,7 +259,9 @@ impl Binder<'_> {
                 depends_on,
                 replace: create.or_replace,
             },
-        ))
+        );
+        parameters::of_view(&create.options, &mut bound)?;
+        Ok(bound)
     }
 
     /// Adds the relations that a statement names, which a stored one needs.

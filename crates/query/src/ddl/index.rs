@@ -1,7 +1,7 @@
 //! CREATE INDEX.
 
 use super::constraint::index_columns;
-use super::{Binder, Bound, relation_name, undefined_table};
+use super::{Binder, Bound, parameters, relation_name, undefined_table};
 use atoll_model::{CatalogCommand, Error, ErrorKind, NamedObject, NewIndex, Result};
 use datafusion::sql::sqlparser::ast::{CreateIndex, IndexType};
 
@@ -47,6 +47,7 @@ impl Binder<'_> {
                 )));
             }
         }
+        parameters::of_index(&create.with)?;
         let mut bound = Bound::of("CREATE INDEX");
         if !create.include.is_empty() {
             return Err(Error::unsupported("INCLUDE is not supported: name the columns as key columns"));

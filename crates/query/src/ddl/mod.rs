@@ -15,6 +15,7 @@ mod import;
 mod index;
 mod kinds;
 mod options;
+mod parameters;
 mod primary_key;
 mod roles;
 mod sequence;

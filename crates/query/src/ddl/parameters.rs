@@ -1,0 +1,56 @@
+//! `WITH (…)` of views and indexes.
+//!
+//! Invariant: a parameter that cannot change an answer is taken, one that would is refused, and so is what PostgreSQL does not know.
+
+use super::Bound;
+use crate::syntax::fold;
+use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
+use datafusion::sql::sqlparser::ast::{CreateTableOptions, Expr, SqlOption};
+
+/// Judges the options of a view.
+pub(super) fn of_view(options: &CreateTableOptions, bound: &mut Bound) -> Result<()> {
+    let CreateTableOptions::With(options) = options else { return Ok(()) };
+    for option in options {
+        let SqlOption::KeyValue { key, value } = option else { return Err(unrecognized(&option.to_string())) };
+        match fold(key).as_str() {
+            "security_invoker" if is_on(value)? => {
+                return Err(Error::unsupported(
+                    "security_invoker is not supported: a view reads with its owner's privileges",
+                ));
+            }
+            "security_barrier" if is_on(value)? => bound.warning(
+                "01000",
+                "security_barrier has no effect: a query's conditions may be asked of rows that the view leaves out"
+                    .into(),
+            ),
+            // No row is written through a view, so there is none to check.
+            "security_invoker" | "security_barrier" | "check_option" => {}
+            other => return Err(unrecognized(other)),
+        }
+    }
+    Ok(())
+}
+
+/// Judges those of an index.
+pub(super) fn of_index(options: &[Expr]) -> Result<()> {
+    for option in options {
+        let key = match option {
+            Expr::BinaryOp { left, .. } => &**left,
+            alone => alone,
+        };
+        let name = key.to_string().trim_matches('"').to_lowercase();
+        if !matches!(name.as_str(), "fillfactor" | "deduplicate_items" | "vacuum_cleanup_index_scale_factor") {
+            return Err(unrecognized(&name));
+        }
+    }
+    Ok(())
+}
+
+fn is_on(value: &Expr) -> Result<bool> {
+    let value = atoll_model::text::parse(&SqlType::Bool, value.to_string().trim_matches('\''))?;
+    Ok(matches!(value, Value::Bool(true)))
+}
+
+fn unrecognized(name: &str) -> Error {
+    Error::new(ErrorKind::InvalidParameterValue, format!("unrecognized parameter \"{name}\""))
+}
