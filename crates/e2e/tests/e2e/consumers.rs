@@ -170,6 +170,60 @@ fn a_materialized_view_is_refreshed_with_its_owners_rights() {
     becomes(&mut client, "SELECT n FROM c", &["1"]);
 }
 
+#[test]
+fn what_show_create_gives_makes_the_same_again() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "CREATE SITE a");
+    run(&mut client, "CREATE SITE b");
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, region text); INSERT INTO t VALUES (1, 'x')");
+    for (object, statement) in [
+        (
+            "TOPIC e",
+            "CREATE TOPIC e (kind text NOT NULL DEFAULT 'post', \"N\" numeric(5,2), CONSTRAINT known CHECK (kind <> '')) \
+             PARTITION BY HASH (kind) WITH (retention = '7 d', sites = 'a, b', fragments = 4)",
+        ),
+        (
+            "MATERIALIZED VIEW m",
+            "CREATE MATERIALIZED VIEW m (n) WITH (refresh = '90 s', sites = 'a, b', fragments = 2, replicas = 2, \
+             cache_ttl = '5 min') AS SELECT count(*) FROM t",
+        ),
+        (
+            "MATERIALIZED VIEW l",
+            "CREATE MATERIALIZED VIEW l (region) PARTITION BY LIST (region) AS SELECT region FROM t WITH NO DATA;\n\
+             CREATE TABLE l_x PARTITION OF l FOR VALUES IN ('x') WITH (sites = 'b');\nREFRESH MATERIALIZED VIEW l",
+        ),
+    ] {
+        run(&mut client, statement);
+        assert_eq!(rows(&mut client, &format!("SHOW CREATE {object}")), [statement]);
+    }
+}
+
+#[test]
+fn all_that_an_application_is_made_of_can_be_given_away() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "CREATE ROLE ann; CREATE ROLE bob; CREATE TOPIC e (n int); CREATE TABLE t (n int)");
+    run(&mut client, "CREATE CONSUMER c ON e AS INSERT INTO t SELECT n FROM e");
+    run(&mut client, "CREATE ENDPOINT GET '/x' AS SELECT 1");
+    run(&mut client, "CREATE MATERIALIZED VIEW m AS SELECT 1 AS n");
+    for (object, view) in [
+        ("TOPIC e", "topics"),
+        ("CONSUMER c", "consumers"),
+        ("ENDPOINT GET '/x'", "endpoints"),
+        ("MATERIALIZED VIEW m", "materialized_views"),
+    ] {
+        assert_eq!(refused(&mut client, &format!("SET ROLE bob; ALTER {object} OWNER TO bob")).0, "42501");
+        run(&mut client, &format!("ALTER {object} OWNER TO ann"));
+        assert_eq!(rows(&mut client, &format!("SELECT owner FROM atoll.{view}")), ["ann"]);
+    }
+    assert_eq!(refused(&mut client, "ALTER TOPIC t OWNER TO ann").0, "42809");
+    assert_eq!(refused(&mut client, "ALTER CONSUMER t OWNER TO ann").0, "42704");
+    run(&mut client, "ALTER ENDPOINT IF EXISTS GET '/y' OWNER TO ann");
+    run(&mut client, "GRANT INSERT ON t TO ann; INSERT INTO e VALUES (1)");
+    becomes(&mut client, "SELECT n FROM t", &["1"]);
+}
+
 /// Sends numbers, and returns those that were acknowledged, and those of which nobody knows.
 fn produce(server: &dyn Server, from: i64, stop: &AtomicBool) -> (Vec<i64>, Vec<i64>) {
     let (mut sure, mut unsure) = (vec![], vec![]);

@@ -5,7 +5,7 @@
 
 use super::{Identity, administrator, denied, insufficient, kind};
 use crate::ddl::{Step, relation_name};
-use crate::pg::parse::Statement;
+use crate::pg::parse::{Owned, Statement};
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, Grant, NamedObject, NewFragmentation, NewTable, Privileges, Result,
     RoleChange, Securable, TableChange,
@@ -23,6 +23,7 @@ pub(crate) fn may_run(statement: &Statement, catalog: &Catalog, role: &str) -> R
     match statement {
         // What the site's user can reach, everybody could otherwise.
         Statement::ImportSchema { .. } => administrator(catalog, role, "adopt tables of a site"),
+        Statement::SetOwner { name, kind: Owned::Consumer, .. } => owns_consumer(catalog, role, name),
         Statement::AlterSequence { name, .. } | Statement::SetOwner { name, .. } => owns(catalog, role, name),
         Statement::AddIdentity(identity) => owns(catalog, role, &identity.table),
         Statement::AlterConsumer { name, .. } => owns_consumer(catalog, role, name),

@@ -2,7 +2,7 @@
 
 use super::Identity;
 use crate::ddl::{self, Bound, Step};
-use crate::pg::parse::{GrantObjects, GrantPrivileges, RoleName, Statement};
+use crate::pg::parse::{GrantObjects, GrantPrivileges, Owned, RoleName, Statement};
 use crate::syntax::fold;
 use atoll_model::{
     BLOBS, Catalog, CatalogCommand, Error, ErrorKind, Grant, NamedObject, Privileges, Result, SYSTEM_SCHEMA, Securable,
@@ -36,21 +36,8 @@ pub(crate) fn bind(statement: &Statement, catalog: &Catalog, who: &Identity) -> 
             bound
         }
         Statement::AlterRole { role, attributes } => ddl::alter_role(named(role, who)?, attributes)?,
-        Statement::SetOwner { name, sequence, if_exists, owner } => {
-            let tag = if *sequence { "ALTER SEQUENCE" } else { "ALTER VIEW" };
-            let (fits, what) = match catalog.names.get(name) {
-                None if *if_exists => {
-                    let message = format!("relation \"{name}\" does not exist, skipping");
-                    return Ok(Some(Bound::skipped(tag, "00000", message)));
-                }
-                None => return Err(ddl::undefined_table(name)),
-                Some(object) if *sequence => (matches!(object, NamedObject::Sequence(_)), "sequence"),
-                Some(object) => (matches!(object, NamedObject::View(_)), "view"),
-            };
-            if !fits {
-                return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a {what}")));
-            }
-            set_owner(tag, name, named(owner, who)?)
+        Statement::SetOwner { name, kind, if_exists, owner } => {
+            give_away(name, *kind, *if_exists, &named(owner, who)?, catalog)?
         }
         Statement::Sql(ast) => match ast.as_ref() {
             Ast::AlterTable(alter) => match alter.operations.as_slice() {
@@ -64,7 +51,7 @@ pub(crate) fn bind(statement: &Statement, catalog: &Catalog, who: &Identity) -> 
                         Owner::CurrentRole | Owner::CurrentUser => RoleName::CurrentUser,
                         Owner::SessionUser => RoleName::SessionUser,
                     };
-                    set_owner("ALTER TABLE", &name, named(&owner, who)?)
+                    Bound::one("ALTER TABLE", CatalogCommand::SetOwner { relation: name, owner: named(&owner, who)? })
                 }
                 _ => return Ok(None),
             },
@@ -88,8 +75,45 @@ pub(crate) fn bind(statement: &Statement, catalog: &Catalog, who: &Identity) -> 
     }))
 }
 
-fn set_owner(tag: &'static str, relation: &str, owner: String) -> Bound {
-    Bound::one(tag, CatalogCommand::SetOwner { relation: relation.into(), owner })
+/// ALTER … OWNER TO
+fn give_away(name: &str, kind: Owned, if_exists: bool, owner: &str, catalog: &Catalog) -> Result<Bound> {
+    let object = catalog.names.get(name);
+    let consumer = catalog.consumer(name).filter(|_| kind == Owned::Consumer);
+    let (tag, what, fits) = match kind {
+        Owned::View => ("ALTER VIEW", "view", matches!(object, Some(NamedObject::View(_)))),
+        Owned::Sequence => ("ALTER SEQUENCE", "sequence", matches!(object, Some(NamedObject::Sequence(_)))),
+        Owned::Materialized => {
+            let fits = catalog.table(name).is_some_and(|table| catalog.materialized.contains_key(&table.id));
+            ("ALTER MATERIALIZED VIEW", "materialized view", fits)
+        }
+        Owned::Topic => ("ALTER TOPIC", "topic", catalog.is_topic(name)),
+        Owned::Consumer => ("ALTER CONSUMER", "consumer", consumer.is_some()),
+        Owned::Endpoint => ("ALTER ENDPOINT", "endpoint", catalog.endpoint(name).is_some()),
+    };
+    if !fits {
+        let missing = match (kind, object) {
+            (Owned::Consumer | Owned::Endpoint, _) => {
+                Error::new(ErrorKind::UndefinedObject, format!("{what} {name} does not exist"))
+            }
+            (_, None) => ddl::undefined_table(name),
+            (_, Some(_)) => return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a {what}"))),
+        };
+        return if if_exists {
+            Ok(Bound::skipped(tag, "00000", format!("{}, skipping", missing.message())))
+        } else {
+            Err(missing)
+        };
+    }
+    // A consumer belongs to whom its tables do.
+    let relations = match consumer {
+        Some(consumer) => vec![consumer.definition.waiting(), consumer.definition.rejected()],
+        None => vec![name.to_owned()],
+    };
+    let mut bound = Bound::of(tag);
+    for relation in relations {
+        bound.apply(CatalogCommand::SetOwner { relation, owner: owner.to_owned() });
+    }
+    Ok(bound)
 }
 
 /// The name of a role that is not PUBLIC.

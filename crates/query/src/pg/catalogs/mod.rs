@@ -5,6 +5,7 @@
 
 mod activity;
 mod atoll;
+mod creation;
 mod groups;
 mod information;
 mod moves;

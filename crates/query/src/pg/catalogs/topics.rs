@@ -1,5 +1,6 @@
 //! Topics, consumers and materialized views: how far they are, and why no farther.
 
+use super::creation;
 use super::relations::size;
 use super::table::{Asking, Definition, asked, maybe, o, t, table, time};
 use crate::clock;
@@ -17,7 +18,7 @@ pub(super) fn tables() -> Vec<Definition> {
     vec![
         table(
             "topics",
-            "topic_id:o name:t owner:t events:l bytes:l retention_seconds:l broker:t name_at_broker:t",
+            "topic_id:o name:t owner:t events:l bytes:l retention_seconds:l broker:t name_at_broker:t definition:t",
             |s| {
                 let topics = s.catalog.topics.iter().filter_map(|(id, topic)| Some((s.catalog.tables.get(id)?, topic)));
                 topics
@@ -29,27 +30,34 @@ pub(super) fn tables() -> Vec<Definition> {
                             Some(at) => [Value::Null, Value::Null, t(&at.site), t(&at.name)],
                             None => [Value::Int8(events), Value::Int8(bytes), Value::Null, Value::Null],
                         };
-                        vec![o(table.id.0), t(&table.name), owner, events, bytes, retention, broker, there]
+                        let definition = t(creation::of_topic(s.catalog, table, topic));
+                        vec![o(table.id.0), t(&table.name), owner, events, bytes, retention, broker, there, definition]
                     })
                     .collect()
             },
         ),
-        table("materialized_views", "view_id:o name:t owner:t rows:l refresh_seconds:l as_of:z last_error:t", |s| {
-            let views = s.catalog.materialized.iter().filter_map(|(id, view)| Some((s.catalog.tables.get(id)?, view)));
-            views
-                .map(|(table, view)| {
-                    vec![
-                        o(table.id.0),
-                        t(&table.name),
-                        t(s.catalog.owner_of(table.id)),
-                        Value::Int8(size(s, table).0),
-                        view.refresh.map_or(Value::Null, rows::number),
-                        time(view.as_of),
-                        maybe(s.session.and_then(|session| session.trouble_of(table.id))),
-                    ]
-                })
-                .collect()
-        }),
+        table(
+            "materialized_views",
+            "view_id:o name:t owner:t rows:l refresh_seconds:l as_of:z last_error:t definition:t",
+            |s| {
+                let views =
+                    s.catalog.materialized.iter().filter_map(|(id, view)| Some((s.catalog.tables.get(id)?, view)));
+                views
+                    .map(|(table, view)| {
+                        vec![
+                            o(table.id.0),
+                            t(&table.name),
+                            t(s.catalog.owner_of(table.id)),
+                            Value::Int8(size(s, table).0),
+                            view.refresh.map_or(Value::Null, rows::number),
+                            time(view.as_of),
+                            maybe(s.session.and_then(|session| session.trouble_of(table.id))),
+                            t(creation::of_materialized(s.catalog, table, view)),
+                        ]
+                    })
+                    .collect()
+            },
+        ),
         asked(
             "consumers",
             "consumer_id:o name:t topic:t owner:t waiting:l lag_seconds:d rejected:l last_error:t definition:t",

@@ -24,6 +24,11 @@ pub(super) fn statement(p: &mut Parser<'_>) -> Parsed<Statement> {
         _ => String::new(),
     };
     let (first, second) = (word(0), word(1));
+    if first == "ALTER"
+        && let Some(kind) = grants::given_away(p)
+    {
+        return grants::owner_to(p, kind);
+    }
     match (first.as_str(), second.as_str()) {
         ("CREATE", "SITE") => sites::create(p),
         ("ALTER", "SITE") => sites::alter(p),
@@ -47,6 +52,8 @@ pub(super) fn statement(p: &mut Parser<'_>) -> Parsed<Statement> {
         ("ALTER", "CONSUMER") => topics::alter_consumer(p),
         ("DROP", "CONSUMER") => topics::drop_consumer(p),
         ("SHOW", "CREATE") if word(2) == "CONSUMER" => topics::show_consumer(p),
+        ("SHOW", "CREATE") if word(2) == "TOPIC" => topics::show(p),
+        ("SHOW", "CREATE") if word(2) == "MATERIALIZED" => materialized::show(p),
         ("REFRESH", _) => materialized::refresh(p),
         ("ALTER", "MATERIALIZED") => materialized::alter(p),
         ("ALTER", "TOPIC") => topics::alter(p),
@@ -80,10 +87,6 @@ pub(super) fn statement(p: &mut Parser<'_>) -> Parsed<Statement> {
         ("REVOKE", _) => grants::revoke(p),
         ("REASSIGN", _) => grants::reassign(p),
         ("DROP", "OWNED") => grants::drop_owned(p),
-        ("ALTER", "VIEW") => match grants::owner_to(p)? {
-            Some(statement) => Ok(statement),
-            None => Ok(Statement::Sql(Box::new(p.parse_statement()?))),
-        },
         ("VACUUM", _) => vacuum(p),
         ("ANALYZE" | "ANALYSE", _) => {
             skip(p, 1);
@@ -116,10 +119,7 @@ pub(super) fn statement(p: &mut Parser<'_>) -> Parsed<Statement> {
             let statement = Parser::parse_sql(&PostgreSqlDialect {}, "SET TIME ZONE DEFAULT")?.pop();
             statement.map(|statement| Statement::Sql(Box::new(statement))).ok_or(ParserError::RecursionLimitExceeded)
         }
-        ("ALTER", "SEQUENCE") => match grants::owner_to(p)? {
-            Some(statement) => Ok(statement),
-            None => sequences::alter_sequence(p),
-        },
+        ("ALTER", "SEQUENCE") => sequences::alter_sequence(p),
         ("ALTER", "DATABASE" | "SYSTEM" | "DEFAULT" | "DOMAIN" | "AGGREGATE" | "LANGUAGE") => {
             refused(format!("ALTER {second} is not supported"))
         }

@@ -1,4 +1,4 @@
-//! GRANT, REVOKE, REASSIGN OWNED, DROP OWNED, and OWNER TO of views and sequences, as PostgreSQL writes them.
+//! GRANT, REVOKE, REASSIGN OWNED, DROP OWNED, and OWNER TO, as PostgreSQL writes them.
 //!
 //! Invariant: what Atoll has no privileges for (columns, databases but CONNECT, functions, default privileges …) is refused here, by
 //! name: a grant that is accepted is enforced.
@@ -200,22 +200,37 @@ pub(super) fn drop_owned(p: &mut Parser<'_>) -> Parsed<Statement> {
     Ok(Statement::DropOwned { roles })
 }
 
-/// `ALTER VIEW | SEQUENCE [IF EXISTS] name OWNER TO role`; `None`: it is another ALTER, and nothing is taken.
-pub(super) fn owner_to(p: &mut Parser<'_>) -> Parsed<Option<Statement>> {
-    let mut at = 2;
+/// What the statement here gives another owner, if it is an ALTER that does, and not of a table.
+pub(super) fn given_away(p: &Parser<'_>) -> Option<Owned> {
+    let (kind, mut at) = match (nth_word(p, 1).as_str(), nth_word(p, 2).as_str()) {
+        ("VIEW", _) => (Owned::View, 2),
+        ("MATERIALIZED", "VIEW") => (Owned::Materialized, 3),
+        ("SEQUENCE", _) => (Owned::Sequence, 2),
+        ("TOPIC", _) => (Owned::Topic, 2),
+        ("CONSUMER", _) => (Owned::Consumer, 2),
+        // It has no other ALTER.
+        ("ENDPOINT", _) => return Some(Owned::Endpoint),
+        _ => return None,
+    };
     if nth_word(p, at) == "IF" && nth_word(p, at + 1) == "EXISTS" {
         at += 2;
     }
     while p.peek_nth_token(at + 1).token == Token::Period {
         at += 2;
     }
-    if (nth_word(p, at + 1).as_str(), nth_word(p, at + 2).as_str()) != ("OWNER", "TO") {
-        return Ok(None);
-    }
-    let sequence = nth_word(p, 1) == "SEQUENCE";
-    skip(p, 2);
+    (nth_word(p, at + 1) == "OWNER" && nth_word(p, at + 2) == "TO").then_some(kind)
+}
+
+/// `ALTER kind [IF EXISTS] name OWNER TO role`
+pub(super) fn owner_to(p: &mut Parser<'_>, kind: Owned) -> Parsed<Statement> {
+    skip(p, if kind == Owned::Materialized { 3 } else { 2 });
     let if_exists = p.parse_keywords(&[Keyword::IF, Keyword::EXISTS]);
-    let name = relation(p)?;
-    skip(p, 2);
-    Ok(Some(Statement::SetOwner { name, sequence, if_exists, owner: role(p)? }))
+    let name = match kind {
+        Owned::Endpoint => endpoints::name(p)?,
+        Owned::Consumer => fold(&p.parse_identifier()?),
+        _ => relation(p)?,
+    };
+    expect(p, "OWNER")?;
+    expect(p, "TO")?;
+    Ok(Statement::SetOwner { name, kind, if_exists, owner: role(p)? })
 }

@@ -25,7 +25,14 @@ pub(super) fn alter(p: &mut Parser<'_>) -> Parsed<Statement> {
     expect(p, "VIEW")?;
     let name = name(p)?;
     if !eat(p, "SET") {
-        return refused("ALTER MATERIALIZED VIEW changes the option refresh alone");
+        return refused("ALTER MATERIALIZED VIEW changes the option refresh and the owner alone");
     }
     Ok(Statement::AlterMaterialized { name, options: options(p)? })
+}
+
+/// `SHOW CREATE MATERIALIZED VIEW name`
+pub(super) fn show(p: &mut Parser<'_>) -> Parsed<Statement> {
+    skip(p, 3);
+    expect(p, "VIEW")?;
+    super::topics::definition_in("materialized_views", &name(p)?)
 }

@@ -175,12 +175,12 @@ pub enum Statement {
         /// REVOKE
         revoke: bool,
     },
-    /// ALTER VIEW / SEQUENCE … OWNER TO
+    /// ALTER … OWNER TO, of anything but a table
     SetOwner {
-        /// The relation.
+        /// The object.
         name: String,
-        /// ALTER SEQUENCE
-        sequence: bool,
+        /// What it is said to be.
+        kind: Owned,
         /// IF EXISTS
         if_exists: bool,
         /// Its owner from now on.
@@ -457,6 +457,23 @@ pub struct RoleAttributes {
     pub valid_until: Option<String>,
     /// IN ROLE: what a new role is made a member of.
     pub in_roles: Vec<String>,
+}
+
+/// What has an owner, besides tables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Owned {
+    /// VIEW
+    View,
+    /// MATERIALIZED VIEW
+    Materialized,
+    /// SEQUENCE
+    Sequence,
+    /// TOPIC
+    Topic,
+    /// CONSUMER
+    Consumer,
+    /// ENDPOINT
+    Endpoint,
 }
 
 /// How a statement names a role.

@@ -341,7 +341,7 @@ fn grants() {
         Statement::GrantRoles { option: true, revoke: true, .. }
     ));
     assert!(
-        matches!(one("ALTER VIEW IF EXISTS public.v OWNER TO ann"), Statement::SetOwner { sequence: false, if_exists: true, name, .. } if name == "v")
+        matches!(one("ALTER VIEW IF EXISTS public.v OWNER TO ann"), Statement::SetOwner { kind: Owned::View, if_exists: true, name, .. } if name == "v")
     );
     assert!(matches!(one("ALTER SEQUENCE s RESTART"), Statement::AlterSequence { .. }));
     for sql in ["DROP OWNED BY ann, bob CASCADE", "DROP OWNED BY ann, bob RESTRICT;", "DROP OWNED BY ann, bob"] {

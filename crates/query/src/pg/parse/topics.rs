@@ -82,8 +82,18 @@ pub(super) fn drop_consumer(p: &mut Parser<'_>) -> Parsed<Statement> {
 /// `SHOW CREATE CONSUMER name`: a query like any other.
 pub(super) fn show_consumer(p: &mut Parser<'_>) -> Parsed<Statement> {
     skip(p, 3);
-    let name = fold(&p.parse_identifier()?).replace('\'', "''");
-    let query = format!("SELECT definition FROM atoll.consumers WHERE name = '{name}'");
+    definition_in("consumers", &fold(&p.parse_identifier()?))
+}
+
+/// `SHOW CREATE TOPIC name`
+pub(super) fn show(p: &mut Parser<'_>) -> Parsed<Statement> {
+    skip(p, 3);
+    definition_in("topics", &name(p)?)
+}
+
+/// The query that asks a view of the schema `atoll` for an object's definition.
+pub(super) fn definition_in(view: &str, name: &str) -> Parsed<Statement> {
+    let query = format!("SELECT definition FROM atoll.{view} WHERE name = '{}'", name.replace('\'', "''"));
     let statement = Parser::parse_sql(&DIALECT, &query)?.pop();
     statement.map(|statement| Statement::Sql(Box::new(statement))).ok_or(ParserError::RecursionLimitExceeded)
 }
