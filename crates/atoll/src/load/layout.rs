@@ -89,7 +89,7 @@ impl Layout {
         let line = record.strip_suffix(b"\n").unwrap_or(record);
         let blank = |b: &u8| b.is_ascii_whitespace() && *b != self.delimiter;
         if (self.columns.len() > 1 && line.iter().all(blank))
-            || (self.needs_values && line.iter().all(|b| *b == self.delimiter))
+            || (self.needs_values && line.iter().all(|b| *b == self.delimiter || blank(b)))
         {
             return None;
         }

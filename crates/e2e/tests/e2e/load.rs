@@ -52,6 +52,7 @@ fn forms() -> Vec<Form> {
         ("dbgen", trailing(&bare, "|").into(), "tbl", &["--no-header", "-d", "|"]),
         ("blank lines", clean.replace('\n', "\n\n  \n").into(), "csv", &[]),
         ("empty rows of a spreadsheet", format!("{clean},,\n,,\n").into(), "csv", &[]),
+        ("blanks between delimiters", format!("{clean} , ,\t\n").into(), "csv", &[]),
         ("array in one line", format!("[{objects}]").into(), "json", &[]),
         (
             "array over lines",
