@@ -7,7 +7,7 @@ use std::fmt;
 use std::path::Path;
 
 use super::folder::{Folder, Manifest};
-use super::{ApplicationError, Result};
+use super::{ApplicationError, Result, alter};
 use crate::client::{Client, ClientError, Row, quote_literal};
 use crate::placement::{Placement, made_by};
 use crate::sql::{Piece, Splitter};
@@ -236,8 +236,12 @@ async fn bring_up_to_date(
         let old = applied.iter().position(|old| made.is_some() && self::made(&old.sql) == made);
         let old = old.map(|at| applied.remove(at));
         let kept = |what: &str| {
+            let change = match old.as_ref().and_then(|old| alter::between(&old.sql, &statement.sql)) {
+                Some(statements) => format!("this behind it:\n{statements}"),
+                None => "an ALTER that changes it".to_owned(),
+            };
             refused(format!(
-                "the {what} is there, and was made by another statement. Leave that as it was, and add an ALTER that changes it"
+                "the {what} is there, and was made by another statement. Leave that as it was, and add {change}"
             ))
         };
         let what = match &made {

@@ -2,6 +2,7 @@
 //!
 //! Invariant: all that these commands keep is in the folder's `.atoll`, but for what lies at database servers that sites are placed at.
 
+mod alter;
 mod checks;
 mod files;
 mod folder;

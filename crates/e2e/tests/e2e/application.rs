@@ -174,7 +174,8 @@ fn an_application_is_started_changed_killed_and_removed() -> TestResult {
     // A table is not: its rows would go.
     application.change("schema.sql", "content text NOT NULL,\n    created_at", "content text,\n    created_at")?;
     let said = application.refused(&["up"]);
-    assert!(said.contains("schema.sql:12") && said.contains("table posts") && said.contains("ALTER"), "{said}");
+    assert!(said.contains("schema.sql:12") && said.contains("table posts"), "{said}");
+    assert!(said.contains("ALTER TABLE posts ALTER COLUMN content DROP NOT NULL;"), "{said}");
     application.change("schema.sql", "content text,\n    created_at", "content text NOT NULL,\n    created_at")?;
     fs::write(
         application.path().join("schema.sql"),

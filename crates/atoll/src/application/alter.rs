@@ -1,0 +1,202 @@
+//! The ALTER TABLE that leads from one CREATE TABLE to another, as advice to whoever has changed a file.
+//!
+//! Invariant: the advice is complete or there is none; it is never run.
+
+/// A word, a quoted text, a comma, or all that stands in parentheses; with what parts it from the one before.
+#[derive(Clone, Copy)]
+struct Word<'a> {
+    text: &'a str,
+    is_apart: bool,
+}
+
+impl Word<'_> {
+    fn is(&self, any: &[&str]) -> bool {
+        any.iter().any(|word| word.eq_ignore_ascii_case(self.text))
+    }
+}
+
+impl PartialEq for Word<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        match (self.text.strip_prefix('('), other.text.strip_prefix('(')) {
+            (Some(one), Some(other)) => words(one) == words(other),
+            _ if self.text.starts_with(['\'', '"']) => self.text == other.text,
+            _ => self.is(&[other.text]),
+        }
+    }
+}
+
+/// The statements, one in a line; `None`: ALTER TABLE cannot make all of the change, or these are no tables.
+pub(super) fn between(old: &str, new: &str) -> Option<String> {
+    let (old, new) = (words(old), words(new));
+    let (old, new) = (Table::of(&old)?, Table::of(&new)?);
+    if old.clauses != new.clauses {
+        return None;
+    }
+    let mut gone: Vec<_> = old.items.iter().filter(|item| !new.items.contains(item)).collect();
+    let come: Vec<_> = new.items.iter().filter(|item| !old.items.contains(item)).collect();
+    let mut changes = vec![];
+    for item in come {
+        if is_constraint(item) {
+            changes.push(format!("ADD {}", text(item)));
+        } else if let Some(at) = gone.iter().position(|old| old[0] == item[0]) {
+            changes.extend(of_column(gone.remove(at), item)?);
+        } else if let Some(at) = gone.iter().position(|old| old[1..] == item[1..] && !new.has(old[0])) {
+            changes.push(format!("RENAME COLUMN {} TO {}", gone.remove(at)[0].text, item[0].text));
+        } else {
+            changes.push(format!("ADD COLUMN {}", text(item)));
+        }
+    }
+    for item in gone {
+        match &item[..] {
+            // First, as a new one may have its name.
+            [first, name, ..] if first.is(&["CONSTRAINT"]) => {
+                changes.insert(0, format!("DROP CONSTRAINT {}", name.text))
+            }
+            _ if is_constraint(item) => return None,
+            _ => changes.push(format!("DROP COLUMN {}", item[0].text)),
+        }
+    }
+    let statements: Vec<String> = changes.iter().map(|change| format!("ALTER TABLE {} {change};", new.name)).collect();
+    (!statements.is_empty()).then(|| statements.join("\n"))
+}
+
+struct Table<'a> {
+    name: &'a str,
+    /// Columns and constraints, none without a word.
+    items: Vec<Vec<Word<'a>>>,
+    /// What stands behind them.
+    clauses: &'a [Word<'a>],
+}
+
+impl<'a> Table<'a> {
+    fn of(statement: &'a [Word<'a>]) -> Option<Self> {
+        let at = statement.iter().position(|word| word.text.starts_with('('))?;
+        let (name, head) = statement[..at].split_last()?;
+        if !head.iter().all(|word| word.is(&["CREATE", "TABLE", "TOPIC", "IF", "NOT", "EXISTS"])) {
+            return None;
+        }
+        let list = words(statement[at].text.strip_prefix('(')?.strip_suffix(')')?);
+        let items = list.split(|word| word.text == ",").filter(|item| !item.is_empty()).map(<[_]>::to_vec).collect();
+        Some(Table { name: name.text, items, clauses: &statement[at + 1..] })
+    }
+
+    fn has(&self, column: Word<'a>) -> bool {
+        self.items.iter().any(|item| item[0] == column)
+    }
+}
+
+fn is_constraint(item: &[Word<'_>]) -> bool {
+    item[0].is(&["CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "FOREIGN", "LIKE"])
+}
+
+/// What makes one definition of a column the other; `None`: more differs than NOT NULL and the default.
+fn of_column<'a>(old: &[Word<'a>], new: &[Word<'a>]) -> Option<Vec<String>> {
+    let column = format!("ALTER COLUMN {}", new[0].text);
+    let (old, new) = (Column::of(old), Column::of(new));
+    let mut changes = vec![];
+    if old.default != new.default {
+        changes.push(match &new.default[..] {
+            [] => format!("{column} DROP DEFAULT"),
+            default => format!("{column} SET {}", text(default)),
+        });
+    }
+    if old.not_null != new.not_null {
+        changes.push(format!("{column} {} NOT NULL", if new.not_null { "SET" } else { "DROP" }));
+    }
+    (old.rest == new.rest).then_some(changes)
+}
+
+struct Column<'a> {
+    not_null: bool,
+    /// From the word DEFAULT on.
+    default: Vec<Word<'a>>,
+    rest: Vec<Word<'a>>,
+}
+
+impl<'a> Column<'a> {
+    fn of(definition: &[Word<'a>]) -> Self {
+        const CLAUSES: [&str; 6] = ["CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "REFERENCES", "COLLATE"];
+        let mut rest = definition.to_vec();
+        let not_null = rest.windows(2).position(|pair| pair[0].is(&["NOT"]) && pair[1].is(&["NULL"]));
+        if let Some(at) = not_null {
+            rest.drain(at..at + 2);
+        }
+        let from = rest.windows(2).position(|pair| !pair[0].is(&["BY", "SET"]) && pair[1].is(&["DEFAULT"]));
+        let from = from.map_or(rest.len(), |before| before + 1);
+        let length = rest[from..].iter().take_while(|word| !word.is(&CLAUSES)).count();
+        let default = rest.drain(from..from + length).collect();
+        Column { not_null: not_null.is_some(), default, rest }
+    }
+}
+
+fn text(words: &[Word<'_>]) -> String {
+    let parts = words.iter().flat_map(|word| [if word.is_apart { " " } else { "" }, word.text]);
+    parts.collect::<String>().trim_start().to_owned()
+}
+
+/// Without comments.
+fn words(sql: &str) -> Vec<Word<'_>> {
+    let (mut found, mut at, mut is_apart) = (vec![], 0, false);
+    let (mut depth, mut opened) = (0usize, 0);
+    while let Some(first) = sql[at..].chars().next() {
+        let rest = &sql[at..];
+        let through = |from: usize, end: &str| rest[from..].find(end).map_or(rest.len(), |n| from + n + end.len());
+        let is_name = |c: char| c.is_alphanumeric() || matches!(c, '_' | '.' | '$');
+        let (length, is_blank) = match first {
+            '-' if rest.starts_with("--") => (through(2, "\n"), true),
+            '/' if rest.starts_with("/*") => (through(2, "*/"), true),
+            '\'' | '"' => (through(1, &rest[..1]), false),
+            _ if is_name(first) => (rest.find(|c| !is_name(c)).unwrap_or(rest.len()), false),
+            _ => (first.len_utf8(), first.is_whitespace()),
+        };
+        if depth == 0 {
+            opened = at;
+        }
+        at += length;
+        match first {
+            '(' => depth += 1,
+            ')' => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+        if depth == 0 {
+            if !is_blank {
+                found.push(Word { text: &sql[opened..at], is_apart });
+            }
+            is_apart = is_blank;
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_is_spelled_out_wholly_or_not_at_all() {
+        let table = |items: &str| format!("CREATE TABLE t (\n id int PRIMARY KEY, -- it's (\n {items})");
+        for (old, new, expected) in [
+            ("a int", "A  INT, b numeric(5, 2) DEFAULT 1.5", &["ADD COLUMN b numeric(5, 2) DEFAULT 1.5"][..]),
+            ("a int, b text", "a int", &["DROP COLUMN b"]),
+            ("a int", "b int", &["RENAME COLUMN a TO b"]),
+            (
+                "a text NOT NULL",
+                "a text DEFAULT 'x,)'",
+                &["ALTER COLUMN a SET DEFAULT 'x,)'", "ALTER COLUMN a DROP NOT NULL"],
+            ),
+            ("a int DEFAULT -1 UNIQUE", "a int UNIQUE", &["ALTER COLUMN a DROP DEFAULT"]),
+            (
+                "CONSTRAINT c CHECK (id > 0)",
+                "CONSTRAINT c CHECK (id > 1)",
+                &["DROP CONSTRAINT c", "ADD CONSTRAINT c CHECK (id > 1)"],
+            ),
+            ("a int", "a bigint, b int", &[]),
+            ("a int, UNIQUE (a)", "a int", &[]),
+            ("a int", "a int, b int) WITH (fragments = 2", &[]),
+        ] {
+            let expected: Vec<String> = expected.iter().map(|change| format!("ALTER TABLE t {change};")).collect();
+            assert_eq!(between(&table(old), &table(new)).unwrap_or_default(), expected.join("\n"), "{new}");
+        }
+        assert_eq!(between("CREATE INDEX i ON t (a)", "CREATE INDEX i ON t (b)"), None);
+    }
+}
