@@ -122,7 +122,10 @@ async fn caught_up(driver: &Driver, member: &Member, index: Index, within: Durat
 }
 
 /// All members at one place of the log, the leader first.
-pub(super) struct Snapshots(Vec<(Arc<Member>, Result<Arc<dyn Branch>>)>);
+pub(super) struct Snapshots(Vec<Snapshot>);
+
+/// A member, and its snapshot or why there is none.
+type Snapshot = (Arc<Member>, Result<Arc<dyn Branch>>);
 
 /// No batch is made until this is dropped.
 struct Hold<'a>(&'a Driver);
@@ -158,7 +161,7 @@ impl Snapshots {
 
     /// Members whose copy is otherwise than most others', or cannot be looked at.
     pub(super) async fn differences(&self, at: &Replica) -> Vec<Drift> {
-        let digest = async |(member, snapshot): &(Arc<Member>, Result<Arc<dyn Branch>>)| {
+        let digest = async |(member, snapshot): &Snapshot| {
             let (copy, branch) = (member.copy(at), snapshot.clone()?);
             let (before, drift) = (branch.savepoint(), branch.drift(&copy).await?);
             if let Some(Drift { object, detail, .. }) = drift.first() {
@@ -171,7 +174,7 @@ impl Snapshots {
             || self.0.iter().zip(&digests).filter_map(|((member, _), digest)| Some((member, *digest.as_ref().ok()?)));
         let alike = |digest: Digest| known().filter(|(_, other)| *other == digest).count();
         let commonest = known().min_by_key(|(_, digest)| std::cmp::Reverse(alike(*digest)));
-        let difference = |((member, _), digest): (&(Arc<Member>, _), &Result<Digest>)| {
+        let difference = |((member, _), digest): (&Snapshot, &Result<Digest>)| {
             let detail = match (digest, commonest) {
                 (Err(error), _) => format!("not compared: {}", error.message()),
                 (Ok(own), Some((other, theirs))) if *own != theirs => {
