@@ -29,12 +29,12 @@ fn at_postgresql() {
 impl Bed<'_> {
     /// A statement is refused like this, with all of these words somewhere, and changes nothing.
     #[track_caller]
-    fn refuses(&mut self, sql: &str, sqlstates: &[&str], words: &[&str]) {
+    fn refuses(&mut self, sql: &str, expected: &str, words: &[&str]) {
         let before = self.everything();
         let (sqlstate, message) = refused(&mut self.client, sql);
         let said = format!("{sqlstate}: {message}\n{}", self.client.advice());
         println!("{sql}\n{said}");
-        assert!(sqlstates.contains(&sqlstate.as_str()), "not {sqlstates:?}");
+        assert_eq!(sqlstate, expected);
         assert!(words.iter().all(|word| said.contains(word)), "not all of {words:?}");
         assert_eq!(self.everything(), before);
     }
@@ -52,10 +52,10 @@ impl Bed<'_> {
 
     /// A site is refused as the member of a new group, and of `g`.
     #[track_caller]
-    fn refuses_member(&mut self, site: &str, sqlstates: &[&str], words: &[&str]) {
+    fn refuses_member(&mut self, site: &str, expected: &str, words: &[&str]) {
         let members = format!("members 'm1, m2, {site}'");
-        self.refuses(&format!("CREATE SITE h ENGINE quorum OPTIONS ({members})"), sqlstates, words);
-        self.refuses(&format!("ALTER SITE g OPTIONS (SET {members})"), sqlstates, words);
+        self.refuses(&format!("CREATE SITE h ENGINE quorum OPTIONS ({members})"), expected, words);
+        self.refuses(&format!("ALTER SITE g OPTIONS (SET {members})"), expected, words);
     }
 }
 
@@ -70,14 +70,14 @@ fn options(bed: &mut Bed) {
         ("members 'm1, m2, m3', quorum 'cabinet', failures '0'", "22023", "1 to 1"),
         ("members 'm1, m2, m3', election 'lottery'", "22023", "seer"),
     ] {
-        bed.refuses(&format!("CREATE SITE g ENGINE quorum OPTIONS ({options})"), &[sqlstate], &[word]);
+        bed.refuses(&format!("CREATE SITE g ENGINE quorum OPTIONS ({options})"), sqlstate, &[word]);
     }
-    bed.refuses("CREATE TABLE t (id int PRIMARY KEY) WITH (replication = 'quorum')", &["22023"], &["needs 3 sites"]);
+    bed.refuses("CREATE TABLE t (id int PRIMARY KEY) WITH (replication = 'quorum')", "22023", &["needs 3 sites"]);
     bed.three();
     bed.settle();
-    bed.refuses("ALTER SITE g OPTIONS (SET members 'm1, m2')", &["22023"], &["3 to 15"]);
-    bed.refuses("ALTER SITE g OPTIONS (ADD failures '2')", &["22023"], &["2t + 1"]);
-    bed.refuses_member("g", &["22023"], &["replica group"]);
+    bed.refuses("ALTER SITE g OPTIONS (SET members 'm1, m2')", "22023", &["3 to 15"]);
+    bed.refuses("ALTER SITE g OPTIONS (ADD failures '2')", "22023", &["2t + 1"]);
+    bed.refuses_member("g", "22023", &["replica group"]);
 }
 
 fn absent(bed: &mut Bed) {
@@ -85,12 +85,12 @@ fn absent(bed: &mut Bed) {
     bed.three();
     bed.settle();
     bed.members[3].way.break_now();
-    bed.refuses_member("m4", &["08006", "08001"], &["m4"]);
+    bed.refuses_member("m4", "08006", &["m4"]);
     // By another address, so that only the database itself can tell.
     let way = Forwarder::to(bed.host.address()).expect("a free port");
     let again = bed.host.create_site("again", &bed.members[1]);
     bed.run(&again.replace(&bed.members[1].way.address().to_string(), &way.address().to_string()));
-    bed.refuses_member("again", &["55000", "22023"], &["m2", "again"]);
+    bed.refuses_member("again", "42P07", &["again", "another member"]);
 }
 
 fn adoption(bed: &mut Bed) {
@@ -109,17 +109,17 @@ fn adoption(bed: &mut Bed) {
     }
     bed.three();
     bed.settle();
-    for (change, sqlstates, word) in [
-        ("DROP TABLE users", &["42P01", "55000"][..], "users"),
-        ("ALTER TABLE users ADD COLUMN more int", &["42804", "55000"], "more"),
-        ("UPDATE users SET n = 0 WHERE id = 2", &["55000"], "rows"),
-        ("INSERT INTO users VALUES (3, 3)", &["55000"], "rows"),
-        (trigger, &["55000"], "stamp"),
-        ("ALTER TABLE users ADD CONSTRAINT kin FOREIGN KEY (n) REFERENCES parents (id)", &["55000"], "kin"),
+    for (change, expected, word) in [
+        ("DROP TABLE users", "42804", "users"),
+        ("ALTER TABLE users ADD COLUMN more int", "42804", "more"),
+        ("UPDATE users SET n = 0 WHERE id = 2", "55000", "rows"),
+        ("INSERT INTO users VALUES (3, 3)", "55000", "rows"),
+        (trigger, "55000", "stamp"),
+        ("ALTER TABLE users ADD CONSTRAINT kin FOREIGN KEY (n) REFERENCES parents (id)", "55000", "kin"),
     ] {
         bed.behind(3, change);
         let before = bed.behind(1, "SELECT * FROM users ORDER BY id");
-        bed.refuses(&adopt, sqlstates, &["m3", word]);
+        bed.refuses(&adopt, expected, &["m3", word]);
         assert_eq!(bed.behind(1, "SELECT * FROM users ORDER BY id"), before);
         bed.behind(3, &anew);
     }
@@ -127,7 +127,7 @@ fn adoption(bed: &mut Bed) {
     assert_eq!(bed.rows("SELECT sum(n) FROM users"), ["3"]);
     // A new member has to have the table.
     bed.sites(4);
-    bed.refuses("ALTER SITE g OPTIONS (SET members 'm1, m2, m4')", &["42P01", "55000"], &["m4", "users"]);
+    bed.refuses("ALTER SITE g OPTIONS (SET members 'm1, m2, m4')", "42804", &["m4", "users"]);
 }
 
 fn unfit(bed: &mut Bed) {
@@ -150,26 +150,26 @@ fn unfit(bed: &mut Bed) {
                 ),
             ] {
                 bed.host.ask_server(spoil);
-                bed.refuses_member("m4", &["55000"], &[word]);
+                bed.refuses_member("m4", "55000", &[word]);
                 bed.host.ask_server(mend);
             }
         }
         Host::PostgreSql(_) => {
             let careless = Host::PostgreSql(PostgreSql::start());
             bed.run(&careless.create_site("careless", &careless.member()));
-            bed.refuses_member("careless", &["55000"], &["careless", "fsync"]);
+            bed.refuses_member("careless", "55000", &["careless", "fsync"]);
 
             // Connections that are there would keep what they began with.
             let frozen = bed.host.member();
             bed.host.ask_server(&format!("ALTER DATABASE {} SET default_transaction_read_only = on", frozen.database));
             bed.run(&bed.host.create_site("frozen", &frozen));
-            bed.refuses_member("frozen", &["55000"], &["frozen", "read_only"]);
+            bed.refuses_member("frozen", "55000", &["frozen", "read_only"]);
 
             bed.sites(4);
             let source = format!("CONNECTION 'host=127.0.0.1 port={port}' PUBLICATION feed WITH (connect = false)");
             bed.behind(4, &format!("CREATE SUBSCRIPTION feed {source}"));
             bed.behind(4, "ALTER SUBSCRIPTION feed ENABLE");
-            bed.refuses_member("m4", &["55000"], &["m4", "SUBSCRIPTION"]);
+            bed.refuses_member("m4", "55000", &["m4", "SUBSCRIPTION"]);
             bed.behind(4, "ALTER SUBSCRIPTION feed DISABLE; ALTER SUBSCRIPTION feed SET (slot_name = NONE)");
             bed.behind(4, "DROP SUBSCRIPTION feed");
         }
