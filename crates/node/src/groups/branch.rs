@@ -151,14 +151,6 @@ impl GroupBranch {
     }
 }
 
-impl Place {
-    /// Waits until the member shows all that is committed now.
-    pub(super) async fn catch_up(&self) -> Result<()> {
-        let committed = self.driver.look(|state| state.log.committed());
-        self.ask(self.driver.applied(self.member.id(), committed)).await
-    }
-}
-
 #[async_trait]
 impl Branch for GroupBranch {
     fn snapshot(&self) -> Timestamp {
@@ -170,11 +162,6 @@ impl Branch for GroupBranch {
     }
 
     async fn take_snapshot(&self) -> Result<()> {
-        if self.leader.is_none() && self.options.isolation == Isolation::ReadCommitted {
-            // It may be taken again, to fit a commit that has come since the branch began.
-            self.place.catch_up().await?;
-            self.branch.begin_statement();
-        }
         self.place.ask(self.branch.take_snapshot()).await
     }
 

@@ -31,13 +31,14 @@ pub(super) async fn run(driver: Arc<Driver>, id: SiteId) {
         let (member, began) = (driver.look(|state| state.members[&id].member.clone()), Instant::now());
         let mut beside = JoinSet::new();
         let ended = follow(&driver, &member, &mut beside).await;
+        let has_followed = driver.look(|state| state.members[&id].up_since.is_some());
         driver.change(|state| cease(state, id, ended.as_ref().err()));
         beside.shutdown().await;
         let Err(error) = ended else { return };
         failures = if began.elapsed() > REQUEST { 1 } else { failures + 1 };
         sleep(RETRY.after(failures)).await;
-        // What the connections know of a server that has lost its data does not hold any more.
-        if error.kind() != ErrorKind::SiteUnavailable
+        // Idle connections may be dead, and what they know of a server that has lost its data does not hold.
+        if (has_followed || error.kind() != ErrorKind::SiteUnavailable)
             && let Ok(anew) = driver.setup.open(id)
         {
             driver.change(|state| state.known(id).member = anew);

@@ -127,8 +127,8 @@ impl GroupSite {
             let chosen = followers.get(self.turn.fetch_add(1, Ordering::Relaxed) % followers.len().max(1))?;
             Some(Place::new(driver.clone(), chosen.member.clone(), chosen.session.clone()))
         };
-        let place = driver.look(choose)?;
-        timeout(CATCH_UP, place.catch_up()).await.ok()?.ok()?;
+        let (place, committed) = driver.look(|state| Some((choose(state)?, state.log.committed())))?;
+        timeout(CATCH_UP, place.ask(driver.applied(place.member.id(), committed))).await.ok()?.ok()?;
         Some(place)
     }
 }

@@ -14,27 +14,35 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 impl Txn {
-    /// How a branch behaves at a site. Only a transaction that reads, in one snapshot, can do so at a follower.
-    pub(super) fn options_at(&self, site: &dyn Site) -> BranchOptions {
+    /// Whether it reads at followers of groups. Only a transaction that reads, in one snapshot, can.
+    fn reads_at_followers(&self) -> bool {
         let BranchOptions { isolation, read_only, read_consistency, .. } = self.options;
-        let only_reads = match isolation {
+        let only_reads = || match isolation {
             Isolation::ReadCommitted => self.reads_once.load(Ordering::Relaxed),
             Isolation::RepeatableRead => read_only,
             Isolation::Serializable => false,
         };
-        if read_consistency == ReadConsistency::Follower && !(only_reads && site.engine() == SiteEngine::Quorum) {
-            return BranchOptions { read_consistency: ReadConsistency::Cluster, ..self.options };
-        }
-        self.options
+        read_consistency == ReadConsistency::Follower
+            && only_reads()
+            && !self.has_left_followers.load(Ordering::Relaxed)
     }
 
-    /// A query that was to be the transaction's only statement is followed by another one, which may write, and must see what was committed since.
+    /// How a branch behaves at a site.
+    pub(super) fn options_at(&self, site: &dyn Site) -> BranchOptions {
+        match self.options.read_consistency {
+            ReadConsistency::Follower if !self.reads_at_followers() || site.engine() != SiteEngine::Quorum => {
+                BranchOptions { read_consistency: ReadConsistency::Cluster, ..self.options }
+            }
+            _ => self.options,
+        }
+    }
+
+    /// Reads at leaders from now on, and gives up branches at followers.
     pub(super) fn leave_followers(&self) {
-        let may_follow = self.options.read_consistency == ReadConsistency::Follower
-            && self.options.isolation == Isolation::ReadCommitted;
-        if !may_follow || self.branches().is_empty() || !self.reads_once.swap(false, Ordering::Relaxed) {
+        if !self.reads_at_followers() {
             return;
         }
+        self.has_left_followers.store(true, Ordering::Relaxed);
         for (participant, branch) in self.branches() {
             let is_group =
                 self.node.sites.of_participant(participant).is_some_and(|site| site.engine() == SiteEngine::Quorum);

@@ -77,6 +77,8 @@ pub(crate) struct Txn {
     admitted: tokio::sync::Mutex<Option<Admitted>>,
     /// It is one statement, which reads.
     reads_once: AtomicBool,
+    /// It reads at leaders, whatever its options say.
+    has_left_followers: AtomicBool,
     /// It has brought events that consumers wait for.
     has_events: AtomicBool,
     /// The copies that the running statement has used, ascending.
@@ -144,6 +146,7 @@ impl Txn {
             opening: tokio::sync::Mutex::default(),
             admitted: tokio::sync::Mutex::default(),
             reads_once: AtomicBool::new(false),
+            has_left_followers: AtomicBool::new(false),
             has_events: AtomicBool::new(false),
             uses: Mutex::default(),
             notes: AtomicBool::new(false),
@@ -232,7 +235,10 @@ impl Transaction for Txn {
 
     async fn begin_statement(&self) -> Result<()> {
         let coordinator = &self.node.coordinator;
-        self.leave_followers();
+        if self.options.isolation == Isolation::ReadCommitted && !self.state.lock().branches.is_empty() {
+            // A query that was to be the only statement is followed by one that may write, and has to see what was committed since.
+            self.leave_followers();
+        }
         if coordinator.guards_reads(&self.options) {
             for (participant, _) in self.branches() {
                 self.clear(participant).await?;

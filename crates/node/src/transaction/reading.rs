@@ -147,6 +147,10 @@ impl Txn {
     }
 
     async fn take_snapshots(&self, participants: &[ParticipantId], attempt: u32) -> Result<()> {
+        if attempt > 1 {
+            // Commits may be held up from here on, and not for as long as a follower takes to catch up.
+            self.leave_followers();
+        }
         try_join_all(participants.iter().map(|p| self.take_snapshot(*p, attempt))).await.map(|_| ())
     }
 
