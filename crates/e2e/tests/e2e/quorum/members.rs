@@ -124,7 +124,8 @@ fn changed(bed: &mut Bed) {
 
     bed.down(3);
     let found = findings(&mut bed.client);
-    assert!(found.len() == 1 && found[0].contains(",member m3,"), "{found:#?}");
+    assert!(found.iter().any(|row| row.starts_with("users,users,g,") && row.contains(",member m3,")), "{found:#?}");
+    assert!(found.iter().all(|row| row.contains("m3")), "{found:#?}");
     bed.up(3);
     bed.run("DROP TABLE users");
     bed.settle();
