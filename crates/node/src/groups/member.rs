@@ -7,7 +7,7 @@ use super::entry::damaged;
 use super::store::{Owner, Store};
 use atoll_model::{ClusterId, Error, FragmentId, RelationId, Result, Site as Definition, SiteEngine, SiteId};
 use atoll_model::{Table, Value, hash_values};
-use atoll_ports::site::{Replica, Site};
+use atoll_ports::site::{Branch, BranchOptions, Replica, Site};
 use parking_lot::RwLock;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -88,6 +88,14 @@ impl Member {
     pub(super) fn copy_by(&self, fragment: FragmentId, table: &str) -> Result<Replica> {
         let table: Table = serde_json::from_str(table).map_err(damaged)?;
         Ok(Replica { site: self.id(), fragment, table: Arc::new(self.translate(&table)) })
+    }
+
+    /// Makes sure that it has a table that is adopted, as it is declared and fit for a group. The answer is a branch that has looked at it.
+    pub(super) async fn inspect(&self, copy: &Replica) -> Result<Arc<dyn Branch>> {
+        let branch = self.site.begin(BranchOptions::default()).await?;
+        branch.define(copy, None).await?;
+        self.site.check_member_table(copy).await?;
+        Ok(branch)
     }
 
     /// What the names of branches begin with that leaders prepare here. They are no coordinator's, so recovery leaves them alone.

@@ -14,7 +14,7 @@
 //! | `election`, `leader`, `commit` | who leads, what lasts as long as it does, and how transactions end there |
 //! | `entry`, `replay`, `footprint` | what is in the log, how it becomes rows, and which entries conflict |
 //! | `member`, `store` | a member's connections, and the table in which it keeps its log |
-//! | `check`, `status` | guards, comparisons of members, and what is shown |
+//! | `guards`, `check`, `status` | guards, comparisons of members, and what is shown |
 //!
 //! Invariants: no member shows what is not committed; a leader shows all that clients were told to be committed; an entry has its effect at each member exactly
 //! once; of two entries that conflict, the later one was worked out from the effect of the earlier one.
@@ -27,6 +27,7 @@ mod driver;
 mod election;
 mod entry;
 mod footprint;
+mod guards;
 mod leader;
 mod member;
 mod node;
@@ -40,7 +41,7 @@ mod status;
 mod store;
 mod supervise;
 
-pub(crate) use check::check_definition;
+pub(crate) use guards::Draft;
 pub(crate) use roster::Roster;
 pub(crate) use site::GroupSite;
 pub(crate) use store::log_fragment;

@@ -4,7 +4,7 @@
 
 use super::Txn;
 use super::ddl::copies;
-use crate::groups::{Roster, check_definition, log_fragment};
+use crate::groups::{Draft, Roster, log_fragment};
 use crate::node::Node;
 use crate::persist::Purge;
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, SiteEngine};
@@ -114,8 +114,14 @@ impl Txn {
         let Some((group, roster)) = rosters.iter().find(|(group, _)| group.id == site.id && !is_move) else {
             return Ok(());
         };
-        let (rule, kept) = (roster.as_ref().map(|roster| &roster.rule), self.kept(next));
-        check_definition(&self.node.sites, self.node.coordinator.cluster(), next, group, rule, &kept).await
+        let (sites, cluster) = (&*self.node.sites, self.node.coordinator.cluster());
+        let draft = Draft { sites, cluster, catalog: next, group, kept: self.kept(next) };
+        let mut used = self.node.definitions.load().stored_at(group.id);
+        if let Some(roster) = roster {
+            draft.check_quorum(&roster.rule).await?;
+            used.extend(roster.rule.members.union(&roster.left));
+        }
+        draft.check_new(&stores.into_iter().filter(|member| !used.contains(member)).collect()).await
     }
 
     /// All copies that sites have: those of the catalog, those that this transaction drops, and those that are yet to be purged.
