@@ -67,7 +67,10 @@ fn definitions(bed: &mut Bed) {
     bed.run("INSERT INTO t VALUES (200, 102, 0)");
     bed.up(1);
     bed.settle();
-    until([3; 3], || [1, 2, 3].map(|n| bed.fragments(n).len()));
+    until([3; 2], || [2, 3].map(|n| bed.fragments(n).len()));
+    // MariaDB does not roll CREATE TABLE back, so the member that led may keep `never`, without rows.
+    let most = if matches!(bed.host, Host::MariaDb(_)) { 4 } else { 3 };
+    until(true, || (3..=most).contains(&bed.fragments(1).len()));
 }
 
 fn constraints(bed: &mut Bed) {
