@@ -27,6 +27,7 @@ mod session;
 mod sleep;
 mod system;
 mod text;
+mod to_number;
 mod vectors;
 
 pub(crate) use vectors::{OID, VECTOR, VectorArrays, is_vector, vectors_as_text};

@@ -200,8 +200,7 @@ pub(super) fn functions() -> Vec<Scalar> {
         .with_nulls()
         .returning(|types| Ok(SqlType::Array(Box::new(types.first().cloned().unwrap_or(SqlType::Text))))),
         Scalar::new("to_number", 2..=2, SqlType::Numeric(None), |_, args| {
-            let plain: String =
-                text(&args[0]).chars().filter(|c| c.is_ascii_digit() || matches!(c, '.' | '-')).collect();
+            let Some(plain) = super::to_number::read(text(&args[0]), text(&args[1]))? else { return Ok(Value::Null) };
             let (unscaled, scale) = atoll_model::text::parse_numeric(&plain, None)?;
             atoll_model::text::rescale(unscaled, scale, atoll_model::UNCONSTRAINED_SCALE)
                 .map(|v| Value::Numeric(v, atoll_model::UNCONSTRAINED_SCALE))

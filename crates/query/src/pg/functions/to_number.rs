@@ -1,0 +1,182 @@
+//! Reads a text by a number format, as PostgreSQL's `to_number` does in the locale `C`.
+//!
+//! Invariant: the format says which characters count; a pattern that is not followed here is refused.
+
+use atoll_model::{Error, ErrorKind, Result};
+
+/// A part of a format.
+#[derive(Clone, Copy, PartialEq)]
+enum Pattern {
+    Digit,
+    Point,
+    Separator,
+    Currency,
+    Ordinal,
+    /// One of these signs, at this place.
+    SignHere(&'static str),
+    /// A sign next to the digits.
+    Sign,
+    /// Angle brackets around a negative number.
+    Brackets,
+    FillMode,
+    /// Means nothing for reading.
+    Ignored,
+    /// Stands for any one character.
+    Text,
+}
+
+const PATTERNS: [(&str, Pattern); 17] = [
+    ("9", Pattern::Digit),
+    ("0", Pattern::Digit),
+    (".", Pattern::Point),
+    ("D", Pattern::Point),
+    (",", Pattern::Separator),
+    ("G", Pattern::Separator),
+    ("L", Pattern::Currency),
+    ("TH", Pattern::Ordinal),
+    ("MI", Pattern::SignHere("-")),
+    ("PL", Pattern::SignHere("+")),
+    ("SG", Pattern::SignHere("+-")),
+    ("SP", Pattern::Ignored),
+    ("S", Pattern::Sign),
+    ("PR", Pattern::Brackets),
+    ("FM", Pattern::FillMode),
+    ("B", Pattern::Ignored),
+    ("C", Pattern::Ignored),
+];
+
+/// The number in a text, as a literal. An empty format gives none.
+pub(super) fn read(text: &str, format: &str) -> Result<Option<String>> {
+    let patterns = patterns(format)?;
+    let mut reader = Reader { rest: text, patterns: &patterns, sign: None, number: String::new() };
+    patterns.iter().for_each(|pattern| reader.follow(*pattern));
+    let whole = reader.number.split('.').next().unwrap_or_default().trim_start_matches('0');
+    if whole.len() > digits(patterns.iter().take_while(|pattern| **pattern != Pattern::Point)) {
+        return Err(Error::new(ErrorKind::NumericOutOfRange, "numeric field overflow"));
+    }
+    let sign = if reader.sign == Some('-') { "-" } else { "" };
+    Ok((!format.is_empty()).then(|| format!("{sign}{}", reader.number.trim_end_matches('.'))))
+}
+
+fn patterns(format: &str) -> Result<Vec<Pattern>> {
+    let (mut found, upper) = (vec![], format.to_ascii_uppercase());
+    let mut rest = upper.as_str();
+    while let Some(first) = rest.chars().next() {
+        if let Some(quoted) = rest.strip_prefix('"').filter(|_| !format.contains('\\')) {
+            let (text, behind) = quoted.split_once('"').unwrap_or((quoted, ""));
+            found.extend(text.chars().map(|_| Pattern::Text));
+            rest = behind;
+            continue;
+        }
+        if ["V", "RN", "EEEE", "\""].iter().any(|other| rest.starts_with(other)) {
+            return Err(Error::unsupported(format!("number format \"{format}\" is not supported")));
+        }
+        let known = PATTERNS.iter().find(|(name, _)| rest.starts_with(name));
+        found.push(known.map_or(Pattern::Text, |(_, pattern)| *pattern));
+        rest = &rest[known.map_or(first.len_utf8(), |(name, _)| name.len())..];
+    }
+    Ok(found)
+}
+
+fn digits<'a>(patterns: impl Iterator<Item = &'a Pattern>) -> usize {
+    patterns.filter(|pattern| **pattern == Pattern::Digit).count()
+}
+
+struct Reader<'a> {
+    rest: &'a str,
+    patterns: &'a [Pattern],
+    sign: Option<char>,
+    /// The digits and the point that were read.
+    number: String,
+}
+
+impl Reader<'_> {
+    fn follow(&mut self, pattern: Pattern) {
+        match pattern {
+            Pattern::Digit | Pattern::Point => self.place(pattern),
+            Pattern::Separator if !self.has(Pattern::FillMode) => {
+                self.take(|c| c == ',');
+            }
+            Pattern::Currency => self.skip_filler(),
+            Pattern::Ordinal if !self.has(Pattern::Point) => (0..2).for_each(|_| self.skip_filler()),
+            Pattern::SignHere(signs) => match self.take(|c| signs.contains(c)) {
+                None => self.skip_filler(),
+                sign => self.sign = sign,
+            },
+            Pattern::Text => {
+                self.take(|_| true);
+            }
+            _ => {}
+        }
+    }
+
+    /// Reads one place of the number. Either pattern takes a digit or the point, and a sign beside it.
+    fn place(&mut self, pattern: Pattern) {
+        self.take(|c| c == ' ');
+        if self.sign.is_none() && pattern == Pattern::Digit && !self.has_digits() {
+            let has_brackets = self.has(Pattern::Brackets);
+            self.sign = self.take(|c| is_sign(c) || (has_brackets && c == '<')).map(|c| if c == '+' { c } else { '-' });
+        }
+        let Some(c) = self.take(|_| true) else { return };
+        let decimals = self.number.split_once('.').map(|(_, decimals)| decimals.len());
+        let is_full = decimals == Some(digits(self.patterns.iter().skip_while(|pattern| **pattern != Pattern::Point)));
+        let counts = (c.is_ascii_digit() && !is_full) || (c == '.' && decimals.is_none() && self.has(Pattern::Point));
+        self.number.extend(counts.then_some(c));
+        if self.sign.is_some() || !self.has_digits() {
+            return;
+        }
+        if self.has(Pattern::Sign) {
+            self.sign = self.take(|c| counts && is_sign(c));
+        } else if self.patterns.iter().any(|pattern| matches!(pattern, Pattern::SignHere(_))) {
+            self.sign = is_sign(c).then_some(c);
+        }
+    }
+
+    /// Skips a character that cannot be a part of a number.
+    fn skip_filler(&mut self) {
+        self.take(|c| !c.is_ascii_digit() && !".,+-".contains(c));
+    }
+
+    fn take(&mut self, is_wanted: impl FnOnce(char) -> bool) -> Option<char> {
+        let c = self.rest.chars().next().filter(|c| is_wanted(*c))?;
+        self.rest = &self.rest[c.len_utf8()..];
+        Some(c)
+    }
+
+    fn has(&self, pattern: Pattern) -> bool {
+        self.patterns.contains(&pattern)
+    }
+
+    fn has_digits(&self) -> bool {
+        self.number.contains(|c: char| c.is_ascii_digit())
+    }
+}
+
+fn is_sign(c: char) -> bool {
+    matches!(c, '+' | '-')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_format_says_what_counts() {
+        for (text, format, expected) in [
+            ("<17.25>", "99.99PR", Ok(Some("-17.25"))),
+            ("7,310.5-", "9G999D9S", Ok(Some("-7310.5"))),
+            ("8.75-", "FM9.9999MI", Ok(Some("-8.75"))),
+            ("$2,048.10", "L9,999.99", Ok(Some("2048.10"))),
+            ("250,000", "999G", Ok(Some("250"))),
+            ("3.14159", "9.99", Ok(Some("3.14"))),
+            ("EUR 40", "\"EUR \"99", Ok(Some("40"))),
+            ("21st", "99th", Ok(Some("21"))),
+            ("5", "", Ok(None)),
+            ("1234", "99.9", Err(ErrorKind::NumericOutOfRange)),
+            ("125", "9V99", Err(ErrorKind::NotSupported)),
+        ] {
+            let found = read(text, format).map_err(|error| error.kind());
+            assert_eq!(found, expected.map(|number| number.map(str::to_owned)), "{text} by {format}");
+        }
+    }
+}
