@@ -6,7 +6,8 @@
 use crate::node::Node;
 use crate::persist::{self, PURGES, Purge};
 use crate::term::Question;
-use atoll_model::{CatalogVersion, ErrorKind, Result};
+use atoll_model::ErrorKind::{AdminShutdown, CannotConnectNow, CoordinatorChanged, SiteUnavailable};
+use atoll_model::{CatalogVersion, Result};
 use atoll_ports::site::Branch;
 use futures::future::try_join_all;
 use std::sync::{Arc, Weak};
@@ -39,10 +40,10 @@ pub(crate) async fn run(node: Weak<Node>) {
         let Some(node) = node.upgrade() else { return };
         match once(&node).await {
             // The coordinator that follows has the list.
-            Err(error) if error.kind() == ErrorKind::CoordinatorChanged => {}
-            // Whoever uses the site tells that it is down.
-            Err(error) if error.kind() == ErrorKind::SiteUnavailable => {
-                tracing::debug!(%error, "dropped fragments wait for their site");
+            Err(error) if error.kind() == CoordinatorChanged => {}
+            // Whoever uses the site tells that it is down; a node that starts or stops is no trouble.
+            Err(error) if matches!(error.kind(), SiteUnavailable | CannotConnectNow | AdminShutdown) => {
+                tracing::debug!(%error, "dropped fragments wait for a site or a node");
             }
             Err(error) => tracing::warn!(%error, "dropped fragments could not be purged; trying again later"),
             Ok(()) => {}
