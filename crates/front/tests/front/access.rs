@@ -21,7 +21,7 @@ struct Nothing;
 #[async_trait::async_trait]
 impl Process for Nothing {
     async fn status(&self) -> serde_json::Value {
-        "a node".into()
+        serde_json::json!({ "node": 1 })
     }
 }
 
