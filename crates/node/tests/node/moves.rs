@@ -214,7 +214,8 @@ fn a_move_under_writers_loses_and_doubles_nothing(engines: [Engine; 2]) -> TestR
 }
 
 fn wait_until(what: &str, mut done: impl FnMut() -> bool) -> TestResult {
-    let deadline = Instant::now() + Duration::from_secs(60);
+    // Pauses between attempts at a copy grow to ten seconds, and the machine may be busy.
+    let deadline = Instant::now() + Duration::from_secs(180);
     while !done() {
         if Instant::now() > deadline {
             return Err(format!("waited in vain until {what}").into());
