@@ -11,7 +11,7 @@ use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::transport::grpc::PeerTls;
 use atoll_front::{FrontConfig, FrontHandle, Limits, Process, Tls};
 use atoll_model::{Catalog, Error, NodeId, Site as SiteDefinition, Table, Timestamp};
-use atoll_node::{Environment, Node};
+use atoll_node::{Environment, Node, Replicator};
 use atoll_ports::cluster::Cluster;
 use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::site::{ParticipantId, Site};
@@ -93,7 +93,7 @@ impl RunningServer {
 }
 
 /// Opens sites: over this process's store, or over a network.
-struct Sites(Arc<EmbeddedEngine>);
+struct Sites(Arc<EmbeddedEngine>, Arc<Replicator>);
 
 impl Environment for Sites {
     fn open(&self, site: &SiteDefinition, _run: u32) -> atoll_model::Result<Arc<dyn Site>> {
@@ -102,6 +102,10 @@ impl Environment for Sites {
 
     fn examine(&self, site: &SiteDefinition) -> atoll_model::Result<()> {
         atoll_adapters::site::examine(site)
+    }
+
+    fn replicator(&self) -> Option<Arc<Replicator>> {
+        Some(self.1.clone())
     }
 }
 
@@ -167,7 +171,7 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
         }
         None => {
             let embedded = EmbeddedEngine::new(store.clone(), LOCAL, config.cache.columns.0)?;
-            let node = Node::open(Box::new(Sites(embedded))).await?;
+            let node = Node::open(Box::new(Sites(embedded.clone(), Replicator::new(embedded, None)))).await?;
             let database = atoll_front::always(Arc::new(sql_engine(node.clone(), workspace(config)?, config)));
             let first = first_password(config)?;
             let process = Arc::new(Alone { node: node.clone(), clock: Clock::new(store.clone()) });

@@ -1,6 +1,6 @@
 //! Disconnected operation: what a node does that reaches no majority of the others.
 //!
-//! It is an island, and goes on with the fragments of which it has the only copy that serves: nobody else reads or writes them meanwhile. The rest is refused: fragments that
+//! It is an island, and goes on with the fragments of which it has the only copy that serves: nobody else reads or writes them meanwhile. It goes on with its copies of leaderless tables too. The rest is refused: fragments that
 //! it does not reach; those of which it has one copy among others, as these may go on without it; and what concerns all nodes, that is the catalog and the positions of sequences.
 //!
 //! Invariants: an island knows the catalog that was in force when its node's part in the last term ended, as it had a share in it to the end. It has its sites for itself, and
@@ -14,7 +14,7 @@ use crate::start::Start;
 use crate::term::Resource;
 use async_trait::async_trait;
 use atoll_model::{
-    Catalog, ClusterId, Error, ErrorKind, Fragment, FragmentId, Result, Site as Definition, SiteEngine, SiteId,
+    Catalog, ClusterId, Error, ErrorKind, Fragment, FragmentId, Result, Site as Definition, SiteEngine, SiteId, Table,
 };
 use atoll_ports::cluster::Cluster as _;
 use atoll_ports::site::{Branch, BranchOptions, Finished, FragmentStatistics, ParticipantId, PreparedName, Site};
@@ -62,24 +62,30 @@ impl Remains {
         Remains { unsettled, ..self }
     }
 
-    fn serves(&self, fragment: &Fragment) -> bool {
+    fn serves(&self, table: &Table, fragment: &Fragment) -> bool {
         let is_own = |site: &SiteId| self.catalog.sites.get(site).is_some_and(|s| s.node() == Some(self.me.node));
-        fragment.replicas.iter().all(is_own) && fragment.joining.is_empty() && !self.unsettled.contains(&fragment.id)
+        let has = match table.leaderless() {
+            Some(_) => fragment.replicas.iter().any(is_own),
+            None => fragment.replicas.iter().all(is_own) && fragment.joining.is_empty(),
+        };
+        has && !self.unsettled.contains(&fragment.id)
     }
 
     /// How many fragments are served.
     pub fn served(&self) -> usize {
-        self.catalog.tables.values().flat_map(|table| &table.fragments).filter(|fragment| self.serves(fragment)).count()
+        self.catalog.tables.values().map(|t| t.fragments.iter().filter(|f| self.serves(t, f)).count()).sum()
     }
 
     /// The catalog, in which what is not served lies elsewhere.
     fn reduced(&self) -> Catalog {
         let mut catalog = (*self.catalog).clone();
         for table in catalog.tables.values_mut() {
-            if table.fragments.iter().all(|fragment| self.serves(fragment)) {
+            let whole = table.clone();
+            if table.fragments.iter().all(|fragment| self.serves(&whole, fragment)) {
                 continue;
             }
-            for fragment in Arc::make_mut(table).fragments.iter_mut().filter(|fragment| !self.serves(fragment)) {
+            for fragment in Arc::make_mut(table).fragments.iter_mut().filter(|fragment| !self.serves(&whole, fragment))
+            {
                 let is_away =
                     |site: &&SiteId| self.catalog.sites.get(site).is_some_and(|s| s.node() != Some(self.me.node));
                 fragment.replicas = vec![fragment.replicas.iter().find(is_away).copied().unwrap_or(WITHHELD)];

@@ -9,6 +9,7 @@ use crate::copies::{self, Copies};
 use crate::definitions::Definitions;
 use crate::gates::Gates;
 use crate::island::{self, Remains};
+use crate::leaderless::Replicator;
 use crate::persist::Purge;
 use crate::purge::{self, Pending};
 use crate::sequences::{Journal, Sequences};
@@ -18,6 +19,7 @@ use crate::term::{Lead, Question, Term};
 use crate::transaction::{self, Txn};
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
+use atoll_model::leaderless::Clock;
 use atoll_model::{
     Catalog, CatalogVersion, Error, ErrorKind, FragmentId, NodeId, RelationId, Result, Sequence, SiteId, Table,
     Timestamp,
@@ -28,6 +30,7 @@ use atoll_ports::cluster::{
     TransactionInfo,
 };
 use atoll_ports::group::{GroupElection, GroupInfo};
+use atoll_ports::leaderless::{CopyInfo, LostUpdate};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{Branch, BranchOptions, FragmentStatistics, Lost, ParticipantId, Site, SiteTable};
 use atoll_ports::verify::Verified;
@@ -65,6 +68,7 @@ pub struct Node {
     pub(crate) changes: Changes,
     pub(crate) purges: Mutex<Vec<Pending>>,
     pub(crate) copies: Copies,
+    pub(crate) replicator: Option<Arc<Replicator>>,
     pub(crate) turn: AtomicUsize,
     row_ids: AtomicI64,
     /// It reaches no majority of the others.
@@ -104,6 +108,7 @@ impl Node {
     /// # Errors
     /// The same.
     pub async fn open_with(around: Box<dyn Environment>, options: TransactionOptions) -> Result<Arc<Node>> {
+        let replicator = around.replicator();
         let sites = Arc::new(Sites::new(around));
         let fresh = Catalog::initial();
         let first = fresh.sites.values().next().ok_or_else(|| Error::internal("a fresh catalog has a site"))?;
@@ -161,12 +166,14 @@ impl Node {
             changes: Changes::default(),
             purges: Mutex::new(purges.into_iter().map(pending).collect()),
             copies: Copies::default(),
+            replicator,
             turn: AtomicUsize::new(0),
             row_ids: AtomicI64::new(row_ids),
             island,
             this: this.clone(),
         });
         node.drive_groups(&node.definitions.load().catalog);
+        node.replicate(&node.definitions.load().catalog);
         node.fit_admission(&node.definitions.load());
         if let Some(lead) = &node.lead {
             lead.is_of(node.this.clone());
@@ -232,6 +239,7 @@ impl Node {
 
     /// Makes a committed catalog the one in force.
     pub(crate) fn publish(&self, definitions: Arc<Definitions>, dropped: Vec<Purge>) {
+        self.replicate(&definitions.catalog);
         self.definitions.store(definitions.clone());
         for site in definitions.sites.values() {
             if let Err(error) = self.sites.follow(site) {
@@ -248,6 +256,13 @@ impl Node {
             self.purges.lock().extend(dropped.into_iter().map(|purge| Pending { purge, boundary, version }));
         }
         self.copies.wake();
+    }
+
+    /// An island's catalog hides what it does not serve: copies follow each other by the real one.
+    fn replicate(&self, catalog: &Arc<Catalog>) {
+        if let Some(replicator) = self.replicator.as_ref().filter(|_| self.island.is_none()) {
+            replicator.follow(catalog);
+        }
     }
 
     fn fit_admission(&self, definitions: &Definitions) {
@@ -391,6 +406,20 @@ impl Cluster for Node {
 
     async fn groups(&self) -> Vec<GroupInfo> {
         self.all_groups().await
+    }
+
+    async fn leaderless_copies(&self) -> Vec<CopyInfo> {
+        let Some(replicator) = &self.replicator else { return vec![] };
+        replicator.copies().await
+    }
+
+    async fn lost_updates(&self, table: RelationId) -> Vec<LostUpdate> {
+        let Some(replicator) = &self.replicator else { return vec![] };
+        replicator.losses(table).await
+    }
+
+    fn is_everywhere(&self, fragment: FragmentId, clock: &Clock) -> bool {
+        self.replicator.as_ref().is_none_or(|replicator| replicator.is_everywhere(fragment, clock))
     }
 
     async fn elect(&self, group: &str, policy: Option<&str>) -> Result<GroupElection> {

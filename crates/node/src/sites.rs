@@ -51,6 +51,11 @@ pub trait Environment: Send + Sync {
         None
     }
 
+    /// What has this process's copies of leaderless tables follow the others; `None`: it can have none.
+    fn replicator(&self) -> Option<Arc<crate::Replicator>> {
+        None
+    }
+
     /// What the node goes on with, if it reaches no majority of the others. It leads a term of its own then, and reaches no sites but its own.
     fn island(&self) -> Option<Remains> {
         None

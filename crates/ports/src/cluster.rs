@@ -5,6 +5,7 @@
 
 use crate::advisory::AdvisoryLock;
 use crate::group::{GroupElection, GroupInfo};
+use crate::leaderless::{CopyInfo, LostUpdate, SessionClock};
 use crate::query::{SiteExpr, SiteQuery};
 use crate::session::BatchStream;
 use crate::site::{
@@ -13,6 +14,7 @@ use crate::site::{
 };
 use crate::verify::Verified;
 use async_trait::async_trait;
+use atoll_model::leaderless::Clock;
 use atoll_model::{
     Catalog, CatalogCommand, Error, FragmentId, IndexId, NodeId, RelationId, Result, Row, SiteId, Table, Timestamp,
     Value,
@@ -100,6 +102,21 @@ pub trait Cluster: Send + Sync {
     /// The replica groups, for `atoll.groups`. One whose driver does not answer is shown with that problem.
     async fn groups(&self) -> Vec<GroupInfo> {
         vec![]
+    }
+
+    /// The copies of leaderless tables, and their stand-ins, by fragment.
+    async fn leaderless_copies(&self) -> Vec<CopyInfo> {
+        vec![]
+    }
+
+    /// What conflicts have discarded of a leaderless table.
+    async fn lost_updates(&self, _table: RelationId) -> Vec<LostUpdate> {
+        vec![]
+    }
+
+    /// Whether all copies of a leaderless table's fragment are known to have what a clock covers.
+    fn is_everywhere(&self, _fragment: FragmentId, _clock: &Clock) -> bool {
+        true
     }
 
     /// Finds out which member should lead a replica group, by a policy or by the group's own, and returns when that one does.
@@ -441,6 +458,9 @@ pub trait Transaction: Send + Sync {
 
     /// The next statement is the only one, and changes and locks nothing.
     fn reads_once(&self) {}
+
+    /// It is one of this session's, and writes to leaderless tables under this request id from now on.
+    fn belongs_to(&self, _session: &Arc<SessionClock>, _request: Option<&str>) {}
 
     /// Applies DDL within the transaction. Takes the cluster's DDL lock and the exclusive locks of the tables concerned, which are
     /// held to the end. Builds the entries of new indexes. Visible to others at commit, atomically with the data.

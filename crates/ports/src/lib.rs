@@ -8,6 +8,7 @@ pub mod broker;
 pub mod cluster;
 pub mod digest;
 pub mod group;
+pub mod leaderless;
 pub mod objects;
 pub mod query;
 pub mod rows;

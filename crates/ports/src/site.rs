@@ -550,6 +550,14 @@ pub trait Branch: Send + Sync {
     /// `UniqueViolation` (with the constraint and PostgreSQL's detail), `OutOfMemory` when the transaction grows beyond its limit.
     async fn apply(&self, at: &Replica, changes: Vec<RowChange>) -> Result<()>;
 
+    /// As [`Branch::apply`] to a leaderless table, for a request that is to count once.
+    ///
+    /// # Errors
+    /// The same; `UniqueViolation` of [`REQUEST_CONSTRAINT`](atoll_model::leaderless::REQUEST_CONSTRAINT): another transaction has done it.
+    async fn apply_once(&self, at: &Replica, _changes: Vec<RowChange>, _request: &str) -> Result<()> {
+        Err(Error::unsupported(format!("request ids at this copy of table \"{}\" are not supported", at.table.name)))
+    }
+
     /// Gives columns of the row with this key, by their positions, the values of expressions over the row as it is (source 0), in one
     /// request: what [`Branch::lock`] and [`Branch::apply`] do in two. The columns are not part of the key or of a unique index. Whether
     /// there is such a row.

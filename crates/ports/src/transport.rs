@@ -63,6 +63,8 @@ pub enum Service {
     Detours,
     /// Replica groups that the node drives.
     Groups,
+    /// Its copies of leaderless tables.
+    Leaderless,
 }
 
 impl Service {
@@ -75,6 +77,7 @@ impl Service {
         Service::Timestamps,
         Service::Detours,
         Service::Groups,
+        Service::Leaderless,
     ];
 
     /// Its name on the wire: never changed.
@@ -87,6 +90,7 @@ impl Service {
             Service::Timestamps => "timestamps",
             Service::Detours => "detours",
             Service::Groups => "groups",
+            Service::Leaderless => "leaderless",
         }
     }
 

@@ -65,6 +65,7 @@ mod decision;
 pub mod election;
 mod gid;
 pub mod group;
+pub mod leaderless;
 pub mod locks;
 pub mod membership;
 mod names;

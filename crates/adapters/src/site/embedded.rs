@@ -6,6 +6,8 @@
 //! Whatever is done here is done in the name of an epoch: that of the coordinator for whom the site was asked for
 //! ([`EmbeddedEngine::site_in`]). The store refuses those that are over.
 
+mod leaderless;
+
 use async_trait::async_trait;
 use atoll_model::{
     Error, ErrorKind, FragmentId, IndexId, RelationId, Result, Row, SiteEngine, SiteId, Table, Timestamp, Value,
@@ -215,6 +217,24 @@ impl EmbeddedBranch {
         Ok((self.engine.space(replica.site)?, self.engine.codec(&replica.table)?))
     }
 
+    async fn write(&self, at: &Replica, changes: Vec<RowChange>, request: Option<&str>) -> Result<()> {
+        let changes: Vec<Change> = changes
+            .into_iter()
+            .map(|change| match change {
+                RowChange::Insert(row) => Change::Insert(row),
+                RowChange::Update { old, new } => Change::Update { old, new },
+                RowChange::Delete(row) => Change::Delete(row),
+            })
+            .collect();
+        let outcome = if at.table.leaderless().is_some() {
+            self.engine.copy(at)?.write(&self.txn, self.wait, changes, request).await
+        } else {
+            let (space, codec) = self.at(at)?;
+            codec.apply(self.with(&space, at, self.wait), &changes).await
+        };
+        self.noting_failure(outcome)
+    }
+
     /// Notes a failure, after which only a rollback helps.
     fn noting_failure(&self, outcome: Result<()>) -> Result<()> {
         if outcome.is_err() {
@@ -310,17 +330,11 @@ impl Branch for EmbeddedBranch {
     }
 
     async fn apply(&self, at: &Replica, changes: Vec<RowChange>) -> Result<()> {
-        let (space, codec) = self.at(at)?;
-        let changes: Vec<Change> = changes
-            .into_iter()
-            .map(|change| match change {
-                RowChange::Insert(row) => Change::Insert(row),
-                RowChange::Update { old, new } => Change::Update { old, new },
-                RowChange::Delete(row) => Change::Delete(row),
-            })
-            .collect();
-        let outcome = codec.apply(self.with(&space, at, self.wait), &changes).await;
-        self.noting_failure(outcome)
+        self.write(at, changes, None).await
+    }
+
+    async fn apply_once(&self, at: &Replica, changes: Vec<RowChange>, request: &str) -> Result<()> {
+        self.write(at, changes, Some(request)).await
     }
 
     async fn build_index(&self, at: &Replica, index: IndexId) -> Result<()> {
@@ -328,7 +342,10 @@ impl Branch for EmbeddedBranch {
         self.noting_failure(codec.build_index(self.with(&space, at, self.wait), index.0))
     }
 
-    async fn define(&self, _: &Replica, _: Option<&Table>) -> Result<()> {
+    async fn define(&self, at: &Replica, before: Option<&Table>) -> Result<()> {
+        if before.is_some() && at.table.leaderless().is_some() {
+            return self.noting_failure(self.engine.copy(at)?.redefine(&self.txn));
+        }
         // A stored row says itself which columns it has, and a fragment's key space needs no creation.
         Ok(())
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
+use atoll_model::leaderless::Clock;
 use atoll_model::{Catalog, FragmentId, RelationId, Result, SiteId, Table};
 use atoll_node::Node;
 use atoll_ports::advisory::AdvisoryLock;
@@ -14,6 +15,7 @@ use atoll_ports::cluster::{
     TransactionInfo,
 };
 use atoll_ports::group::{GroupElection, GroupInfo};
+use atoll_ports::leaderless::{CopyInfo, LostUpdate};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{BranchOptions, FragmentStatistics, SiteTable};
 use atoll_ports::verify::Verified;
@@ -104,6 +106,18 @@ impl Cluster for Current {
 
     async fn groups(&self) -> Vec<GroupInfo> {
         self.node().groups().await
+    }
+
+    async fn leaderless_copies(&self) -> Vec<CopyInfo> {
+        self.node().leaderless_copies().await
+    }
+
+    async fn lost_updates(&self, table: RelationId) -> Vec<LostUpdate> {
+        self.node().lost_updates(table).await
+    }
+
+    fn is_everywhere(&self, fragment: FragmentId, clock: &Clock) -> bool {
+        self.0.load().is_everywhere(fragment, clock)
     }
 
     async fn elect(&self, group: &str, policy: Option<&str>) -> Result<GroupElection> {

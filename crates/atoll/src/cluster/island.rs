@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use atoll_front::Availability;
 use atoll_model::{Error, ErrorKind, FragmentId, NodeId, Result, Site as Definition, SiteEngine, Timestamp};
 use atoll_node::island::{self, Remains};
-use atoll_node::{Environment, Links, Node};
+use atoll_node::{Environment, Links, Node, Replicator};
 use atoll_peers::coordinator::Role;
 use atoll_ports::cluster::NodeInfo;
 use atoll_ports::session::Database;
@@ -176,6 +176,10 @@ impl Environment for Surroundings {
 
     fn nodes(&self) -> Vec<NodeInfo> {
         self.nobody.terms.nodes()
+    }
+
+    fn replicator(&self) -> Option<Arc<Replicator>> {
+        Some(self.nobody.terms.replicator.clone())
     }
 
     fn links(&self) -> Option<Arc<dyn Links>> {

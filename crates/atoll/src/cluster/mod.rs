@@ -28,7 +28,7 @@ use atoll_adapters::transport::grpc::{self, GrpcTransport, Listening};
 use atoll_adapters::transport::sockets::{Sockets, Tcp};
 use atoll_front::{Availability, FrontConfig, FrontHandle};
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result, SiteId};
-use atoll_node::membership as node_membership;
+use atoll_node::{Peers, Replicator, membership as node_membership};
 use atoll_peers::consensus::{self, Consensus, Registry as _};
 use atoll_peers::coordinator::{self, Coordination, Policy};
 use atoll_peers::membership::{self, Identity, Members, Run};
@@ -131,7 +131,11 @@ async fn begin(
     let sites = SiteServer::new(Arc::new(Sites { engine: engine.clone(), workspace: workspace.clone() }));
     let groups = groups::Groups::new(workspace.clone());
     let group_sites = SiteServer::new(groups.clone());
+    let known = consensus.clone();
+    let peers = Peers { me, transport: transport.clone(), address: Box::new(move |node| known.address(node)) };
+    let replicator = Replicator::new(engine.clone(), Some(peers));
     let answerers = Answerers::default()
+        .with(Service::Leaderless, replicator.clone())
         .with(Service::Consensus, consensus.clone())
         .with(Service::Sites, sites.clone())
         .with(Service::Groups, group_sites.clone())
@@ -177,6 +181,7 @@ async fn begin(
         config: config.clone(),
         me,
         engine,
+        replicator,
         workspace,
         transport,
         consensus: consensus.clone(),
@@ -269,6 +274,7 @@ impl Member {
         self.terms.leave().await;
         self.running.abort();
         self.terms.abandon();
+        self.terms.replicator.stop();
         self.members.leave().await;
         if let Err(error) = self.run.end(&self.store).await {
             tracing::warn!(%error, "this run will be taken for one that has crashed");

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use atoll_adapters::site::Owner;
 use atoll_adapters::site::remote::{Caller, Pace, RemoteNode, Target};
 use atoll_model::{NodeId, Result, Site as Definition, SiteEngine};
-use atoll_node::{Environment, Links};
+use atoll_node::{Environment, Links, Replicator};
 use atoll_peers::consensus::Registry;
 use atoll_peers::membership::State;
 use atoll_ports::cluster::NodeInfo;
@@ -75,6 +75,10 @@ impl Environment for Surroundings {
 
     fn nodes(&self) -> Vec<NodeInfo> {
         self.links.here.nodes()
+    }
+
+    fn replicator(&self) -> Option<Arc<Replicator>> {
+        Some(self.links.here.replicator.clone())
     }
 
     fn links(&self) -> Option<Arc<dyn Links>> {

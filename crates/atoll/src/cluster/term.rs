@@ -56,6 +56,7 @@ pub struct Terms {
     pub(super) config: ServeConfig,
     pub(super) me: NodeId,
     pub(super) engine: Arc<EmbeddedEngine>,
+    pub(super) replicator: Arc<atoll_node::Replicator>,
     pub(super) workspace: Workspace,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) consensus: Arc<Consensus>,

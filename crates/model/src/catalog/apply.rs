@@ -15,6 +15,7 @@ mod endpoints;
 mod foreign;
 mod fragments;
 mod groups;
+mod leaderless;
 mod limits;
 mod materialized;
 mod names;
@@ -44,6 +45,7 @@ impl Catalog {
         next.check_copies_complete(self)?;
         next.check_topics_at_brokers(self)?;
         next.check_groups(self)?;
+        next.check_leaderless(self)?;
         next.forget_comments();
         next.forget_access();
         next.format = next.written_format();

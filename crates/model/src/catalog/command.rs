@@ -435,13 +435,16 @@ pub struct NewColumn {
     pub missing: Value,
     /// An owned sequence: (whether GENERATED ALWAYS, the sequence).
     pub identity: Option<(bool, NewSequence)>,
+    /// How concurrent values are merged, in a leaderless table.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub merge: Option<super::Merge>,
 }
 
 impl NewColumn {
     /// One of a table that the system keeps.
     pub(super) fn required(name: &str, ty: SqlType) -> Self {
         let (name, missing) = (name.to_owned(), Value::Null);
-        NewColumn { name, ty, not_null: true, default: None, missing, identity: None }
+        NewColumn { name, ty, not_null: true, default: None, missing, identity: None, merge: None }
     }
 }
 
@@ -579,6 +582,8 @@ pub enum TableChange {
     SetOnReplicaDown(OnReplicaDown),
     /// SET (cache_ttl = …), in seconds
     SetCacheTtl(Option<u64>),
+    /// `SET (write_quorum = …)` and its like.
+    SetLeaderless(super::LeaderlessChange),
     /// ADD CONSTRAINT … CHECK; whoever issues it has checked the rows.
     AddCheck {
         /// Its name.

@@ -211,13 +211,26 @@ impl Fragment {
 }
 
 /// How the copies of a fragment agree. A closed set: a new protocol must stop the compiler at every decision.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Replication {
     /// Read one, write all.
     All,
     /// Its one copy is a replica group, whose members agree by a log.
     Quorum,
+    /// Any copy takes writes, and they follow each other.
+    Leaderless(Box<super::Leaderless>),
+}
+
+impl Replication {
+    /// Its name in SQL.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Replication::All => "all",
+            Replication::Quorum => "quorum",
+            Replication::Leaderless(_) => "leaderless",
+        }
+    }
 }
 
 /// Which copy a read goes to.

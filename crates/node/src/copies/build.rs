@@ -25,6 +25,9 @@ const BACKOFF: Backoff = Backoff { first: Duration::from_millis(50), most: Durat
 /// After a copy that is to catch up was found to differ: before it is gone through once more.
 const AGAIN: Duration = Duration::from_secs(30);
 
+/// Before a copy that fills itself is looked at again.
+const FILLING: Duration = Duration::from_millis(50);
+
 /// Copies to be built: of the fragments that correspond to each other, the one of the table from which the others are derived.
 pub(super) fn wanted(definitions: &Definitions) -> Vec<(Copy, Building)> {
     let roots = definitions.tables.values().filter(|t| !matches!(t.fragmentation, Fragmentation::Derived { .. }));
@@ -130,6 +133,15 @@ async fn step(node: &Arc<Node>, copy: Copy, pace: &mut Pace) -> Result<Step> {
                 continue;
             }
             let began = Instant::now();
+            if let Some(replicator) = node.replicator.as_ref().filter(|_| member.table.leaderless().is_some()) {
+                // It fills itself from another copy; the switch has it catch up.
+                if replicator.standing_of(copy).await.is_err() {
+                    return Ok(Step::Later(FILLING));
+                }
+                let rows = node.sites.get(copy.1)?.site.statistics(copy.0).rows;
+                keep(node, member.target, Course { pass: Pass::Done, rows, written: rows, ..course }).await?;
+                return Ok(Step::On);
+            }
             let outcome = chunk::run(node, member.target, &course, *pace).await?;
             return match outcome {
                 Outcome::Done(progress) => {

@@ -107,6 +107,9 @@ impl Txn {
 
     /// The copy of a fragment to read, the same one throughout a statement.
     pub(super) fn choose(&self, table: &Table, at: usize) -> Option<SiteId> {
+        if table.leaderless().is_some() {
+            return self.working_copy(table, at);
+        }
         let (fragment, reads) = (table.fragments.get(at)?, Route::of(table, at)?.reads);
         if let [only] = reads {
             return Some(*only);
@@ -121,16 +124,21 @@ impl Txn {
         // Of different copies, the same states have different numbers.
         let notes = self.notes.load(Ordering::Relaxed);
         let same = || serving.get(fragment.id.0 as usize % serving.len().max(1)).copied().filter(|_| notes);
-        let site = beside.or_else(same).or_else(|| match table.read_balance {
-            ReadBalance::RoundRobin => {
-                let turn = self.node.turn.fetch_add(1, Ordering::Relaxed);
-                serving.get(turn % serving.len().max(1)).copied()
-            }
-            ReadBalance::LeastLoaded => self.node.sites.least_loaded(&serving),
-            ReadBalance::Nearest => self.node.sites.nearest(&serving),
-        })?;
+        let site = beside.or_else(same).or_else(|| self.balanced(table, &serving))?;
         state.choices.push((fragment.id, site));
         Some(site)
+    }
+
+    /// The one of some copies whose turn it is.
+    pub(super) fn balanced(&self, table: &Table, copies: &[SiteId]) -> Option<SiteId> {
+        match table.read_balance {
+            ReadBalance::RoundRobin => {
+                let turn = self.node.turn.fetch_add(1, Ordering::Relaxed);
+                copies.get(turn % copies.len().max(1)).copied()
+            }
+            ReadBalance::LeastLoaded => self.node.sites.least_loaded(copies),
+            ReadBalance::Nearest => self.node.sites.nearest(copies),
+        }
     }
 
     pub(super) fn replica_for_read(&self, fragment: &FragmentRef) -> Result<Replica> {
@@ -151,6 +159,12 @@ impl Txn {
     /// The copy whose locks and unique entries stand for all copies.
     pub(crate) fn first_replica(table: &Arc<Table>, at: usize) -> Result<Replica> {
         let site = Self::route(table, at)?.locks.first().ok_or_else(|| no_fragment(table, at))?;
+        Self::replica(table, at, *site)
+    }
+
+    /// The same, of the copies at which this transaction works.
+    pub(super) async fn working_replica(&self, table: &Arc<Table>, at: usize) -> Result<Replica> {
+        let site = self.working_route(table, at).await?.locks.first().ok_or_else(|| no_fragment(table, at))?;
         Self::replica(table, at, *site)
     }
 
@@ -207,7 +221,8 @@ impl Txn {
         serves: impl FnOnce(&Txn) -> Result<()> + Send + 'static,
         read: impl FnOnce(&dyn Branch) -> Result<BatchStream> + Send + 'static,
     ) -> Result<BatchStream> {
-        if let Some(branch) = self.ready_branch(open.site.participant())? {
+        let may_read = self.leaderless.lock().may_read();
+        if let Some(branch) = self.ready_branch(open.site.participant())?.filter(|_| may_read) {
             serves(self)?;
             return read(&*branch);
         }
@@ -229,10 +244,10 @@ impl Txn {
         mode: LockMode,
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
-        let first = Self::first_replica(table, at)?;
+        let replicas = self.working_route(table, at).await?.locks;
+        let first = Self::replica(table, at, *replicas.first().ok_or_else(|| no_fragment(table, at))?)?;
         let locked = self.branch_at(first.site).await?.lock(&first, keys, mode, wait).await;
         let mut locked = self.noting_loss(first.site, locked)?;
-        let replicas = Self::route(table, at)?.locks;
         if replicas.len() > 1 {
             let mut asked = vec![self.node.participant(first.site)?];
             for site in &replicas[1..] {

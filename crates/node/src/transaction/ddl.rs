@@ -178,6 +178,7 @@ impl Txn {
         for id in changed_tables(&ddl.current, &next, &command) {
             self.hold(id, TableLock::Exclusive).await?;
         }
+        self.settle_for(&ddl.current, &next, &command).await?;
         for site in next.sites.values() {
             self.node.sites.create(site)?;
         }

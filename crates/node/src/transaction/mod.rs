@@ -12,6 +12,7 @@ mod deferred;
 mod foreign;
 mod groups;
 mod joining;
+mod leaderless;
 mod misplaced;
 mod outgoing;
 mod placement;
@@ -36,6 +37,7 @@ use atoll_model::{
     Timestamp, Value,
 };
 use atoll_ports::cluster::{FragmentRef, TableLock, Transaction, TransactionInfo, TransactionState, Use, Version};
+use atoll_ports::leaderless::SessionClock;
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
@@ -87,6 +89,10 @@ pub(crate) struct Txn {
     notes: AtomicBool,
     /// Fragments at databases that it has changed, and of which that is not over.
     changing: Mutex<Vec<FragmentId>>,
+    /// The copies of leaderless tables at which it works.
+    leaderless: Mutex<leaderless::Leaderless>,
+    /// Held while those catch up.
+    catching_up: tokio::sync::Mutex<()>,
 }
 
 struct State {
@@ -151,6 +157,8 @@ impl Txn {
             uses: Mutex::default(),
             notes: AtomicBool::new(false),
             changing: Mutex::default(),
+            leaderless: Mutex::default(),
+            catching_up: tokio::sync::Mutex::default(),
         })
     }
 
@@ -204,6 +212,7 @@ impl Txn {
         for fragment in self.changing.lock().drain(..) {
             self.node.changes.end(fragment);
         }
+        self.note_seen();
         self.held.lock().clear();
         self.shared.lock().clear();
         self.known.lock().clear();
@@ -233,6 +242,10 @@ impl Transaction for Txn {
         self.reads_once.store(true, Ordering::Relaxed);
     }
 
+    fn belongs_to(&self, session: &Arc<SessionClock>, request: Option<&str>) {
+        self.leaderless.lock().belongs_to(session, request);
+    }
+
     async fn begin_statement(&self) -> Result<()> {
         let coordinator = &self.node.coordinator;
         if self.options.isolation == Isolation::ReadCommitted && !self.state.lock().branches.is_empty() {
@@ -248,6 +261,9 @@ impl Transaction for Txn {
         let newest = self.node.definitions.load_full();
         self.notes.store(false, Ordering::Relaxed);
         self.uses.lock().clear();
+        if self.options.isolation == Isolation::ReadCommitted {
+            self.leaderless.lock().renew();
+        }
         let mut state = self.state.lock();
         state.since = self.node.changes.now();
         state.choices.clear();
@@ -273,6 +289,7 @@ impl Transaction for Txn {
         self.lock_catalog().await?;
         for table in tables {
             self.hold(table.id, TableLock::Exclusive).await?;
+            self.settle(table, None).await?;
         }
         self.begin_statement().await
     }
@@ -353,7 +370,7 @@ impl Transaction for Txn {
         values: &[Value],
     ) -> Result<Option<(usize, Row)>> {
         for at in self.fragments_of_unique(table, index, values).await? {
-            let replica = Self::first_replica(table, at)?;
+            let replica = self.working_replica(table, at).await?;
             let branch = self.branch_at(replica.site).await?;
             let finding = branch.find_unique(&replica, index, values, LockMode::Exclusive);
             if let Some(row) = self.node.watched(self.id, finding).await? {
@@ -401,6 +418,7 @@ impl Transaction for Txn {
 
     fn rollback_to(&self, savepoint: u64) {
         self.known.lock().clear();
+        self.forget_due();
         let mut state = self.state.lock();
         let at = savepoint as usize;
         state.savepoints.truncate(at + 1);
@@ -450,7 +468,8 @@ impl Transaction for Txn {
             self.rollback();
             return Err(Error::internal("events for a broker were not sent"));
         }
-        if let Err(error) = self.node.watched(self.id, self.check_all_deferred()).await {
+        if let Err(error) = self.node.watched(self.id, self.check_all_deferred()).await.and(self.check_write_quorums())
+        {
             self.rollback();
             return Err(error);
         }
@@ -463,7 +482,9 @@ impl Transaction for Txn {
             state.savepoints.clear();
             (std::mem::take(&mut state.branches), state.ddl.take())
         };
-        self.commit_branches(branches, ddl).await
+        let wrote = branches.iter().any(|(_, branch)| branch.has_writes());
+        let timestamp = self.commit_branches(branches, ddl).await?;
+        self.acknowledge(wrote).await.map(|()| timestamp)
     }
 
     fn rollback(&self) {

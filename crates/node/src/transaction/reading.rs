@@ -73,6 +73,7 @@ impl Txn {
 
     /// The branch that serves a site's reads, with a snapshot that goes with the others.
     pub(super) async fn branch_for_read(&self, site: SiteId) -> Result<Arc<dyn Branch>> {
+        self.catch_up(true).await?;
         if !self.node.coordinator.guards_reads(&self.options) {
             return self.branch_as_it_is(site).await;
         }
@@ -123,6 +124,7 @@ impl Txn {
         key: &[Value],
         wanted: &[usize],
     ) -> Result<Option<Row>> {
+        self.catch_up(false).await?;
         if self.node.coordinator.guards_reads(&self.options) {
             self.node.coordinator.clear(site.participant()).await?;
         }

@@ -1,9 +1,11 @@
 //! Which copies of a fragment a transaction reads, locks and writes: the one place that decides by a table's protocol.
 //!
-//! Invariant: whoever writes a row meets everybody who has locked it, at the copy that stands for all.
+//! Invariant: whoever writes a row meets everybody who has locked it, at the copy that stands for all; of a leaderless table, at the copy where it writes.
 
 use atoll_model::{Building, Fragment, Replication, SiteId, Table};
 use std::collections::BTreeMap;
+
+static NONE: BTreeMap<SiteId, Building> = BTreeMap::new();
 
 /// The copies of one fragment, by what a transaction does there.
 #[derive(Clone, Copy)]
@@ -27,7 +29,15 @@ impl<'a> Route<'a> {
             Replication::All | Replication::Quorum => {
                 Route { reads: replicas, locks: replicas, writes: replicas, images: joining }
             }
+            // All of them for what changes the table's definition. For rows it is [one](Route::at); joining copies follow by themselves.
+            Replication::Leaderless(_) => Route { reads: replicas, locks: replicas, writes: replicas, images: &NONE },
         })
+    }
+
+    /// The route by one of the copies alone.
+    pub(super) fn at(self, site: SiteId) -> Route<'a> {
+        let one = self.writes.iter().find(|copy| **copy == site).map_or(&[][..], std::slice::from_ref);
+        Route { reads: one, locks: one, writes: one, ..self }
     }
 
     /// The copy that is all there is to write, if there is such a one.

@@ -13,7 +13,7 @@ impl Txn {
         self.notes.store(true, Ordering::Relaxed);
     }
 
-    fn uses(&self, fragment: FragmentId, site: SiteId, writes: bool) {
+    pub(super) fn uses(&self, fragment: FragmentId, site: SiteId, writes: bool) {
         let (new, mut uses) = (Use { fragment, site, writes }, self.uses.lock());
         if let Err(at) = uses.binary_search(&new) {
             uses.insert(at, new);

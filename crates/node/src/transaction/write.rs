@@ -64,6 +64,7 @@ impl Txn {
         self.check_writes(table)?;
         if changes.iter().any(|change| matches!(change, RowChange::Update { .. })) {
             self.check_updates(table)?;
+            Self::check_keys_stay(table, &changes)?;
         }
         self.hold(table.id, TableLock::Write).await?;
         self.check_current(table)?;
@@ -97,6 +98,7 @@ impl Txn {
         let (table, at) = (&fragment.table, fragment.at);
         let replica = Self::first_replica(table, at)?;
         if Self::route(table, at)?.only().is_none()
+            || table.leaderless().is_some()
             || !self.node.sites.get(replica.site)?.site.updates_rows()
             || set.iter().any(|(position, _)| concerns_others(table, *position))
         {
@@ -307,6 +309,9 @@ impl Txn {
 
     /// Applies changes at every copy of a fragment.
     async fn apply_at(&self, table: &Arc<Table>, at: usize, changes: Vec<RowChange>) -> Result<()> {
+        if table.leaderless().is_some() {
+            return Box::pin(self.apply_leaderless(table, at, changes)).await;
+        }
         let Route { writes, images: joining, .. } = Self::route(table, at)?;
         let Some((last, others)) = writes.split_last() else {
             return Err(Error::internal(format!("a fragment of table \"{}\" has no copy", table.name)));

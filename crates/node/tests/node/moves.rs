@@ -444,6 +444,7 @@ async fn definitions_change_while_a_fragment_moves() -> atoll_model::Result<()> 
         default: None,
         missing: int(7),
         identity: None,
+        merge: None,
     };
     world
         .ddl(CatalogCommand::AlterTable { table: "t".into(), change: TableChange::AddColumn(add) })

@@ -27,6 +27,7 @@ fn add_column(name: &str) -> CatalogCommand {
         default: None,
         missing: int(7),
         identity: None,
+        merge: None,
     };
     CatalogCommand::AlterTable { table: "accounts".into(), change: TableChange::AddColumn(column) }
 }

@@ -117,7 +117,7 @@ impl Binder<'_> {
             }
             AlterTableOperation::SetOptionsParens { options } => {
                 for option in options {
-                    bound.apply(change(set_option(option)?));
+                    bound.apply(change(set_option(option, self.catalog)?));
                 }
                 Ok(())
             }
@@ -389,15 +389,15 @@ fn first_words(text: &str) -> String {
 }
 
 /// What `SET (option = value)` changes.
-fn set_option(option: &SqlOption) -> Result<TableChange> {
+fn set_option(option: &SqlOption, catalog: &atoll_model::Catalog) -> Result<TableChange> {
     let refused = |name: &str| {
         Err(Error::unsupported(format!("ALTER TABLE … SET ({name} = …) is not supported"))
-            .hint("ALTER TABLE … SET takes the options on_replica_down and cache_ttl."))
+            .hint("ALTER TABLE … SET takes the options on_replica_down, cache_ttl, write_quorum, read_quorum, sloppy_quorum and topology."))
     };
     let SqlOption::KeyValue { key, value } = option else { return refused(&option.to_string()) };
     let name = fold(key);
     let value = match value {
-        Expr::Value(value) => value.clone().into_string(),
+        Expr::Value(value) => value.clone().into_string().or_else(|| Some(value.to_string())),
         Expr::Identifier(word) => Some(fold(word)),
         _ => None,
     };
@@ -405,6 +405,9 @@ fn set_option(option: &SqlOption) -> Result<TableChange> {
     match name.as_str() {
         "on_replica_down" => super::options::on_replica_down(&value).map(TableChange::SetOnReplicaDown),
         "cache_ttl" => super::options::period(&name, &value).map(TableChange::SetCacheTtl),
+        name if super::leaderless::OPTIONS.contains(&name) => {
+            super::leaderless::change(name, &value, catalog).map(TableChange::SetLeaderless)
+        }
         _ => refused(&name),
     }
 }

@@ -45,7 +45,7 @@ pub fn columns_from_schema(schema: &Schema, names: &[String]) -> Result<Vec<NewC
 }
 
 fn plain_column(name: String, ty: SqlType) -> NewColumn {
-    NewColumn { name, ty, not_null: false, default: None, missing: Value::Null, identity: None }
+    NewColumn { name, ty, not_null: false, default: None, missing: Value::Null, identity: None, merge: None }
 }
 
 fn add_column(columns: &mut Vec<NewColumn>, column: NewColumn) -> Result<()> {
@@ -132,11 +132,12 @@ impl Binder<'_> {
             ));
         }
         let serial = types::serial(&def.data_type);
-        let ty = match &serial {
-            Some(ty) => ty.clone(),
+        let (merge, merged) = super::leaderless::merged_type(&def.data_type).unzip();
+        let ty = match serial.clone().or(merged) {
+            Some(ty) => ty,
             None => types::sql_type(&def.data_type)?,
         };
-        let mut column = plain_column(name, ty);
+        let mut column = NewColumn { merge, ..plain_column(name, ty) };
         if serial.is_some() {
             column.not_null = true;
             column.identity = Some((false, sequence::owned(self.catalog, table, &column.name, &column.ty, &[])?));
@@ -196,6 +197,7 @@ impl Binder<'_> {
                 other => return Err(Error::unsupported(format!("column option {other} is not supported"))),
             }
         }
+        super::leaderless::complete(&mut column);
         if nullable && column.not_null {
             return Err(Error::new(
                 ErrorKind::Syntax,
@@ -210,6 +212,7 @@ impl Binder<'_> {
         for column in source.columns.iter().filter(|c| !c.hidden) {
             let mut made = plain_column(column.name.clone(), column.ty.clone());
             made.not_null = column.not_null;
+            made.merge = source.leaderless().and_then(|options| options.merge_of(column.id));
             if like.defaults {
                 made.default = column.default.clone();
             }

@@ -36,7 +36,11 @@ pub(super) fn allocate(
                 ));
             }
             let parents = catalog.table(parent).map(|parent| replication(catalog, parent));
-            if options.replication.zip(parents).is_some_and(|(own, parents)| own != parents) {
+            // With leaderless tables, the catalog has the better reason.
+            let differ = |(own, parents): (&Replication, &Replication)| {
+                own != parents && ![own, parents].iter().any(|one| matches!(one, Replication::Leaderless(_)))
+            };
+            if options.replication.as_ref().zip(parents.as_ref()).is_some_and(differ) {
                 return Err(
                     invalid("a co-located table is replicated as its parent is").hint("Leave out \"replication\".")
                 );
@@ -89,8 +93,13 @@ pub(super) fn allocate(
     table.fragments = options.fragments.or_else(|| fragments_to_move(catalog).filter(|_| is_open));
     table.sites = options.sites;
     table.replicas = options.replicas.unwrap_or(1);
-    if let Some(replication) = options.replication {
-        table.replication = replication;
+    match options.replication {
+        Some(Replication::Leaderless(_)) => {
+            table.replication =
+                Replication::Leaderless(Box::new(super::leaderless::read(&options.leaderless, catalog)?));
+        }
+        Some(replication) => table.replication = replication,
+        None => {}
     }
     table.group = options.group;
     if let Some(balance) = options.read_balance {
@@ -105,7 +114,7 @@ pub(super) fn allocate(
 
 /// Of a quorum table, `replicas` are the members of each group that is made for it.
 fn check_members(options: &TableOptions, catalog: &Catalog) -> Result<()> {
-    let (Some(Replication::Quorum), Some(replicas)) = (options.replication, options.replicas) else { return Ok(()) };
+    let (Some(Replication::Quorum), Some(replicas)) = (&options.replication, options.replicas) else { return Ok(()) };
     let invalid = |message: String| Error::new(ErrorKind::InvalidParameterValue, message);
     if are_groups(&options.sites, catalog) {
         return Err(invalid("a replica group that is there has its members".into()).hint("Leave out \"replicas\"."));
@@ -126,7 +135,12 @@ fn check_replication(table: &Table, options: &TableOptions, catalog: &Catalog) -
         (named, _) => are_groups(named, catalog),
     };
     let invalid = |message: String| Error::new(ErrorKind::InvalidParameterValue, message);
-    match (options.replication, lies_at_groups || table.replication == Replication::Quorum) {
+    let says_leaderless = options.replication.as_ref().map(|said| matches!(said, Replication::Leaderless(_)));
+    if says_leaderless.is_some_and(|says| says != table.leaderless().is_some()) || !options.leaderless.is_empty() {
+        return Err(invalid("whether a table is leaderless, and how, is said of the whole table".into())
+            .hint("Leave the option out here."));
+    }
+    match (&options.replication, lies_at_groups || table.replication == Replication::Quorum) {
         (Some(Replication::All), true) => {
             Err(invalid("a fragment at a replica group is replicated by quorum".into())
                 .hint("Leave out \"replication\"."))

@@ -107,6 +107,7 @@ impl Binder<'_> {
             default: None,
             missing: Value::Null,
             identity: None,
+            merge: None,
         };
         if let Some(sequence) = &column.sequence {
             let own =

@@ -14,6 +14,7 @@ mod fragment;
 mod import;
 mod index;
 mod kinds;
+mod leaderless;
 mod options;
 mod parameters;
 mod primary_key;

@@ -1,6 +1,6 @@
 //! `WITH (…)` and `TABLESPACE` of tables and fragments.
 //!
-//! Invariant: an option is obeyed or refused: unknown ones are 22023, those of protocols to come 0A000. PostgreSQL's storage
+//! Invariant: an option is obeyed or refused: unknown ones are 22023. PostgreSQL's storage
 //! parameters, which cannot change an answer, are taken and have no effect.
 
 use atoll_model::text::{Interval, parse_interval};
@@ -20,6 +20,8 @@ pub struct TableOptions {
     pub replication: Option<Replication>,
     /// `quorum`, `failures` and `election`: for the replica groups that are made.
     pub group: BTreeMap<String, String>,
+    /// Those of leaderless tables, as they are given.
+    pub leaderless: Vec<(String, String)>,
     /// `read_balance`
     pub read_balance: Option<ReadBalance>,
     /// `on_replica_down`
@@ -43,8 +45,6 @@ pub struct TableOptions {
 /// Most fragments of a table.
 pub(super) const MAX_FRAGMENTS: u32 = 1024;
 
-const IMPLEMENTED: &str = "replication = 'all' (read one copy, write all) and replication = 'quorum' are.";
-
 /// Reads the options.
 ///
 /// # Errors
@@ -64,13 +64,10 @@ pub fn read(options: &[(String, String)], tablespace: Option<&String>) -> Result
                 made.replication = Some(match value.to_lowercase().as_str() {
                     "all" => Replication::All,
                     "quorum" => Replication::Quorum,
-                    "leaderless" => {
-                        return Err(Error::unsupported(format!("replication = '{value}' is not implemented yet"))
-                            .hint(IMPLEMENTED));
-                    }
+                    "leaderless" => Replication::Leaderless(Box::default()),
                     _ => {
                         return Err(invalid(format!("invalid value for option \"replication\": \"{value}\""))
-                            .detail("Valid values: all, quorum."));
+                            .detail("Valid values: all, quorum, leaderless."));
                     }
                 });
             }
@@ -98,17 +95,14 @@ pub fn read(options: &[(String, String)], tablespace: Option<&String>) -> Result
                     .detail("Valid values: reject, ignore."));
             }
             "quorum" | "failures" | "election" => drop(made.group.insert(name.clone(), value.clone())),
-            "write_quorum" | "read_quorum" | "sloppy_quorum" | "conflict" | "topology" => {
-                return Err(Error::unsupported(format!(
-                    "option \"{name}\" belongs to a replication protocol that is not implemented yet"
-                ))
-                .hint(IMPLEMENTED));
+            name if super::leaderless::OPTIONS.contains(&name) => {
+                made.leaderless.push((name.to_owned(), value.clone()))
             }
             "fillfactor" | "parallel_workers" | "user_catalog_table" => {}
             name if name.starts_with("autovacuum_") || name.starts_with("toast.") || name.starts_with("toast_") => {}
             _ => {
                 return Err(invalid(format!("unrecognized parameter \"{name}\"")).hint(
-                    "Options of tables: fragments, replicas, sites, replication, quorum, failures, election, read_balance, on_replica_down, cache_ttl, colocate_with, colocate_on.",
+                    "Options of tables: fragments, replicas, sites, replication, quorum, failures, election, write_quorum, read_quorum, sloppy_quorum, conflict, topology, read_balance, on_replica_down, cache_ttl, colocate_with, colocate_on.",
                 ));
             }
         }
@@ -118,6 +112,11 @@ pub fn read(options: &[(String, String)], tablespace: Option<&String>) -> Result
             return Err(invalid("TABLESPACE and the option \"sites\" exclude each other"));
         }
         made.sites = vec![site.clone()];
+    }
+    if let Some((name, _)) =
+        made.leaderless.first().filter(|_| !matches!(made.replication, Some(Replication::Leaderless(_))))
+    {
+        return Err(invalid(format!("option \"{name}\" is for tables with replication = 'leaderless'")));
     }
     if made.colocate_with.is_some() != made.colocate_on.is_some() {
         return Err(invalid("colocate_with and colocate_on are given together or not at all"));
@@ -164,7 +163,7 @@ fn sites(value: &str) -> Result<Vec<String>> {
     Ok(names)
 }
 
-fn number(name: &str, value: &str, most: u32) -> Result<u32> {
+pub(super) fn number(name: &str, value: &str, most: u32) -> Result<u32> {
     match value.trim().parse() {
         Ok(n) if (1..=most).contains(&n) => Ok(n),
         _ => Err(invalid(format!("invalid value for option \"{name}\": \"{value}\""))

@@ -86,6 +86,7 @@ impl Binder<'_> {
                     default: c.default.clone(),
                     missing: Value::Null,
                     identity: None,
+                    merge: None,
                 })
                 .collect(),
             primary_key: Some((Some(name.unwrap_or_else(|| free_name("pkey"))), columns.clone())),
@@ -96,7 +97,7 @@ impl Binder<'_> {
             sites,
             fragments,
             replicas: table.fragments.first().map_or(1, |f| u32::try_from(f.replicas.len()).unwrap_or(1)),
-            replication: table.replication,
+            replication: table.replication.clone(),
             group: Default::default(),
             read_balance: table.read_balance,
             on_replica_down: table.on_replica_down,

@@ -141,6 +141,7 @@ fn may_apply(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Result<
                 | TableChange::SetNotNull { .. }
                 | TableChange::SetOnReplicaDown(_)
                 | TableChange::SetCacheTtl(_)
+                | TableChange::SetLeaderless(_)
                 | TableChange::AddCheck { .. }
                 | TableChange::DropConstraint { .. } => Ok(()),
             }

@@ -13,6 +13,7 @@ fn catalog() -> Catalog {
         default: None,
         missing: Value::Null,
         identity: None,
+        merge: None,
     };
     let table = NewTable::new("t", vec![column("id"), column("n")]);
     Catalog::initial().apply(&CatalogCommand::CreateTable(Box::new(table))).expect("a table")

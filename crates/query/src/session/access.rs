@@ -33,6 +33,7 @@ pub(crate) struct Access {
     pub(super) txn: Arc<dyn Transaction>,
     pub(super) cluster: Arc<dyn Cluster>,
     pub(super) settings: Arc<Settings>,
+    pub(super) clock: Arc<atoll_ports::leaderless::SessionClock>,
     pub(super) pending: PendingSettings,
     pub(super) sequences: Arc<Mutex<SequenceValues>>,
     pub(super) advisory: Arc<Advisory>,
@@ -60,7 +61,8 @@ impl Access {
 
     /// A setting's value, or the transaction's own mode.
     fn in_force(&self, name: &str, value: &str) -> String {
-        settings::mode(&self.txn.options(), name).unwrap_or(value).to_owned()
+        let told = super::leaderless::shown(name, &self.clock, &*self.cluster);
+        told.unwrap_or_else(|| settings::mode(&self.txn.options(), name).unwrap_or(value).to_owned())
     }
 
     /// Whether the session may see, and end, what another user's runs.
@@ -110,13 +112,21 @@ impl SessionAccess for Access {
     fn set_setting(&self, name: &str, value: &str, local: bool) -> Result<String> {
         let mut trial = self.settings.as_ref().clone();
         trial.set(name, Some(value))?;
-        let value = trial.get(name)?.to_owned();
+        // The clock is not kept among the settings.
+        let is_clock = name.eq_ignore_ascii_case(super::leaderless::SESSION_CLOCK);
+        let value = if is_clock { value } else { trial.get(name)? }.to_owned();
         self.pending.lock().push((name.to_owned(), value.clone(), local));
         Ok(value)
     }
 
     fn settings(&self) -> Vec<(&'static str, String)> {
         self.settings.all().map(|(name, value)| (name, self.in_force(name, value))).collect()
+    }
+
+    fn may_select(&self, table: RelationId) -> bool {
+        let footing = self.footing();
+        let held = footing.in_force().privileges_of(&self.who.current_user, atoll_model::Securable::Relation(table));
+        held.contain(atoll_model::Privileges::SELECT)
     }
 
     fn prepared_statements(&self) -> Vec<Row> {

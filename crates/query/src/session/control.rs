@@ -425,7 +425,8 @@ impl SqlSession {
         Ok(())
     }
 
-    fn show(&self, variable: &[Ident]) -> Result<Execution> {
+    fn show(&mut self, variable: &[Ident]) -> Result<Execution> {
+        self.take_over_clock();
         let name = setting_name(variable);
         let begun = self.current.txn().map(|txn| txn.options());
         let options = begun.or(self.block_options).unwrap_or_else(|| self.options());
@@ -437,8 +438,9 @@ impl SqlSession {
             let rows = self.settings.all().map(row).collect();
             return Ok(Execution::Rows { columns: show_columns(variable), rows, tag: "SHOW" });
         }
-        if let Some(mode) = settings::mode(&options, &name) {
-            return Ok(text_rows(&name, vec![mode.into()], "SHOW"));
+        let told = super::leaderless::shown(&name, &self.clock, &*self.engine.cluster);
+        if let Some(value) = told.or_else(|| settings::mode(&options, &name).map(str::to_owned)) {
+            return Ok(text_rows(&name, vec![value], "SHOW"));
         }
         Ok(text_rows(&Settings::shown_name(&name), vec![self.settings.get(&name)?.to_owned()], "SHOW"))
     }

@@ -131,6 +131,7 @@ impl Shared {
         let canceller = Arc::new(Canceller::default());
         let listed = self.sessions.enter(process_id, user, &settings, &canceller);
         Box::new(SqlSession {
+            clock: Arc::default(),
             engine: self.clone(),
             authority: Authority::default(),
             process_id,

@@ -241,6 +241,7 @@ fn targets(catalog: &Catalog, query: &Query) -> Result<Vec<Target>> {
             }
             matched = true;
             match lockable(catalog, factor, &ctes)? {
+                Some(table) if table.leaderless().is_some() => return Err(super::leaderless::no_locks(&table)),
                 Some(table) => add(&mut found, table, alias.unwrap_or_default(), clause),
                 None if of.is_some() => {
                     return Err(Error::unsupported(format!(

@@ -22,6 +22,7 @@ mod endpoints;
 mod engine;
 mod events;
 mod history;
+mod leaderless;
 mod listed;
 mod locate;
 pub(crate) mod locking;
@@ -97,6 +98,7 @@ pub(crate) struct SqlSession {
     canceller: Arc<Canceller>,
     listed: activity::Listed,
     notices: Vec<Notice>,
+    clock: Arc<atoll_ports::leaderless::SessionClock>,
     used: tallies::Used,
 }
 
@@ -120,7 +122,11 @@ impl SqlSession {
     fn transaction(&mut self) -> Result<Arc<dyn Transaction>> {
         let options = self.block_options.unwrap_or_else(|| self.options());
         let cluster = self.engine.cluster.clone();
-        self.current.get_or_begin(|| cluster.begin(options)).cloned().inspect(|txn| self.listed.is_in(txn.id()))
+        self.take_over_clock();
+        let txn = self.current.get_or_begin(|| cluster.begin(options))?;
+        txn.belongs_to(&self.clock, self.settings.request_id());
+        self.listed.is_in(txn.id());
+        Ok(txn.clone())
     }
 
     /// The same, for a statement; `reads_once`: it is the only one in it, and reads.
@@ -144,6 +150,7 @@ impl SqlSession {
     fn context(&self, txn: &Arc<dyn Transaction>, bound: &Bound, params: Vec<Value>) -> Result<StatementContext> {
         let catalog = txn.catalog();
         let access = access::Access {
+            clock: self.clock.clone(),
             who: self.identity().clone(),
             process_id: self.process_id,
             began: self.current.began(),
@@ -357,7 +364,11 @@ impl SqlSession {
             return Box::pin(self.engine.outside.send(outgoing?)).await.map(|()| true);
         }
         let has_events = self.current.txn().is_some_and(|txn| txn.has_events());
+        let reports = self.settings.reports_writes() && self.current.txn().is_some_and(|txn| txn.has_writes());
         let committed = self.current.commit().await;
+        if reports && matches!(committed, Ok(true)) {
+            self.report_write();
+        }
         if has_events && matches!(committed, Ok(true)) {
             self.engine.jobs.wake();
         }

@@ -3,8 +3,9 @@
 //! Invariant: a setting that would change answers is honoured or refused; those that tools send by habit and that change nothing
 //! here (`extra_float_digits`, `client_min_messages` …) are kept and shown. Names with a dot are the user's own, as in PostgreSQL.
 
+use super::leaderless::{ClockChange, LAST_WRITE, SESSION_CLOCK};
 use crate::privileges::Identity;
-use atoll_model::text::DateStyle;
+use atoll_model::text::{DateStyle, parse_bool};
 use atoll_model::{Error, ErrorKind, Result, Zone};
 use atoll_ports::site::{BranchOptions, Isolation, ReadConsistency};
 use std::collections::BTreeMap;
@@ -32,10 +33,14 @@ const REPORTED: [&str; 13] = [
 ];
 
 /// (name, default): what may be set and changes nothing, or is looked at by this module.
-const KNOWN: [(&str, &str); 62] = [
+const KNOWN: [(&str, &str); 66] = [
     ("application_name", ""),
     ("atoll.cache_ttl", "tables"),
+    (LAST_WRITE, ""),
     ("atoll.read_consistency", "cluster"),
+    ("atoll.report_writes", "off"),
+    ("atoll.request_id", ""),
+    (SESSION_CLOCK, ""),
     ("atoll.small_plans", "on"),
     ("bytea_output", "hex"),
     ("check_function_bodies", "on"),
@@ -98,7 +103,8 @@ const KNOWN: [(&str, &str); 62] = [
 ];
 
 /// What tells something about the server or the session, and is neither set nor reset.
-const FIXED: [&str; 11] = [
+const FIXED: [&str; 12] = [
+    LAST_WRITE,
     "in_hot_standby",
     "integer_datetimes",
     "is_superuser",
@@ -129,6 +135,7 @@ pub(crate) struct Settings {
     /// What SET LOCAL has covered: the values after the transaction.
     beneath: BTreeMap<String, Option<String>>,
     effective: Effective,
+    pub(super) clock: ClockChange,
     identity: Identity,
 }
 
@@ -149,6 +156,8 @@ struct Effective {
     read_consistency: ReadConsistency,
     cache_ttl: Option<Duration>,
     small_plans: bool,
+    has_request_id: bool,
+    reports_writes: bool,
 }
 
 impl Effective {
@@ -165,6 +174,8 @@ impl Effective {
                 "follower" => ReadConsistency::Follower,
                 _ => ReadConsistency::Cluster,
             },
+            has_request_id: !values["atoll.request_id"].is_empty(),
+            reports_writes: values["atoll.report_writes"] == "on",
             small_plans: values["atoll.small_plans"] == "on",
             cache_ttl: duration(&values["atoll.cache_ttl"]),
         }
@@ -184,6 +195,7 @@ impl Settings {
             values,
             custom: BTreeMap::new(),
             changed: vec![],
+            clock: ClockChange::default(),
             beneath: BTreeMap::new(),
         }
     }
@@ -232,6 +244,7 @@ impl Settings {
     /// `UndefinedObject`; `InvalidParameterValue` for a value that Atoll cannot honour.
     pub(crate) fn set(&mut self, name: &str, value: Option<&str>) -> Result<()> {
         match Self::canonical(name)? {
+            Name::Known(SESSION_CLOCK) => self.clock.set(value)?,
             Name::Known(name) => {
                 let value = match value {
                     None if FIXED.contains(&name) => return Err(fixed(name)),
@@ -341,7 +354,16 @@ impl Settings {
             }
         }
         self.custom.clear();
+        self.clock.reset();
         self.beneath.retain(|name, _| OF_ROLE.contains(&name.as_str()));
+    }
+
+    pub(crate) fn request_id(&self) -> Option<&str> {
+        self.effective.has_request_id.then(|| self.values["atoll.request_id"].as_str())
+    }
+
+    pub(crate) fn reports_writes(&self) -> bool {
+        self.effective.reports_writes
     }
 
     fn checked(&self, name: &'static str, value: &str) -> Result<String> {
@@ -364,6 +386,8 @@ impl Settings {
             "bytea_output" => only(&["hex"]),
             "standard_conforming_strings" => only(&["on", "true", "1", "yes"]).map(|_| "on".into()),
             "atoll.cache_ttl" if lower == "tables" => Ok(lower),
+            "atoll.request_id" if value.len() > 255 => Err(invalid().detail("A request id has at most 255 bytes.")),
+            "atoll.report_writes" => Ok(if parse_bool(value).map_err(|_| invalid())? { "on" } else { "off" }.into()),
             "atoll.small_plans" => only(&["on", "off"]).map(|_| lower.clone()),
             "atoll.read_consistency" => only(&["site", "cluster", "follower"]).map(|_| lower.clone()),
             "default_transaction_isolation" | "transaction_isolation" => {

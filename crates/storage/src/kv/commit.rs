@@ -21,6 +21,7 @@ use super::prepared::{Listed, Prepared, PreparedSet};
 use super::reads::{History, serialization_failure};
 use super::record;
 use super::request::{Request, Task, shutdown};
+use super::stamped::completed;
 use super::store::{CLOCK_KEY, EPOCH_KEY, Published, Shared, size_prefix};
 use atoll_model::{Error, ErrorKind, Result};
 use fjall::{Database, Keyspace, OwnedWriteBatch, PersistMode, Slice};
@@ -388,7 +389,7 @@ impl Committer {
                     match payload {
                         Some(payload) => {
                             let value = stamped(*timestamp, payload, &mut self.scratch);
-                            batch.insert(&part.space.keyspace, key, value);
+                            batch.insert(&part.space.keyspace, &*completed(key, *timestamp), value);
                         }
                         None => batch.remove(&part.space.keyspace, key),
                     }

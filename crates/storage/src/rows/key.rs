@@ -117,7 +117,7 @@ pub fn key_prefix(fragment: u32, index: u16) -> Vec<u8> {
 }
 
 /// The least byte string above all those that begin with `prefix`; `None`: there is none.
-fn after_prefix(mut prefix: Vec<u8>) -> Option<Vec<u8>> {
+pub(crate) fn after_prefix(mut prefix: Vec<u8>) -> Option<Vec<u8>> {
     while let Some(last) = prefix.pop() {
         if last < 0xff {
             prefix.push(last + 1);

@@ -13,7 +13,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// Bytes of fragment and index in front of a stored key; locks are taken on what follows.
-const PREFIX: usize = 6;
+pub(super) const PREFIX: usize = 6;
 
 /// New keys in one call from which they are looked up with one scan rather than one by one.
 const MANY: usize = 32;

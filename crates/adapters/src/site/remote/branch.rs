@@ -160,6 +160,11 @@ impl Branch for RemoteBranch {
         self.ask_of(at, |at| Request::Apply(at, Cow::Borrowed(&changes))).await
     }
 
+    async fn apply_once(&self, at: &Replica, changes: Vec<RowChange>, request: &str) -> Result<()> {
+        // A node that has a copy of a leaderless table understands this.
+        self.ask_of(at, |at| Request::ApplyOnce(at, Cow::Borrowed(&changes), Cow::Borrowed(request))).await
+    }
+
     async fn update_row(&self, at: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
         self.ask_of(at, |at| Request::UpdateRow(at, Cow::Borrowed(key), Cow::Borrowed(set))).await
     }

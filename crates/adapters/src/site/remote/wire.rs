@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
 /// The newest version of this format, and the first one that is understood.
-pub(super) const VERSION: u16 = 4;
+pub(super) const VERSION: u16 = 5;
 pub(super) const FIRST: u16 = 2;
 
 /// Batches of a scan that are sent before the first of them is used up.
@@ -122,6 +122,8 @@ pub(super) enum Request<'a> {
     Query(Box<SiteQuery<At>>),
     /// `Option<u64>`. As of version 4.
     Version(At),
+    /// `()`. As of version 5.
+    ApplyOnce(At, Cow<'a, [RowChange]>, Cow<'a, str>),
 }
 
 /// What is about no branch of the conversation's; behind each, what `Ok` of its answer holds.

@@ -1,6 +1,6 @@
 //! CREATE TABLE, CREATE INDEX, and the columns that ALTER TABLE adds.
 
-use super::{limits, names};
+use super::{leaderless, limits, names};
 use crate::catalog::{
     Allocation, Catalog, Check, Column, Generated, Index, NamedObject, NewColumn, NewIndex, NewTable, ROW_ID_COLUMN,
     Table,
@@ -33,7 +33,7 @@ impl Catalog {
             foreign_keys: vec![],
             fragmentation: Fragmentation::None,
             fragments: vec![],
-            replication: new.replication,
+            replication: new.replication.clone(),
             read_balance: new.read_balance,
             on_replica_down: new.on_replica_down,
         };
@@ -47,6 +47,7 @@ impl Catalog {
             }
             self.add_column(&mut table, column)?;
         }
+        self.add_siblings(&mut table)?;
         self.add_key(&mut table, new)?;
         for unique in &new.uniques {
             self.add_index(&mut table, unique)?;
@@ -114,7 +115,7 @@ impl Catalog {
             generated,
             hidden: false,
         });
-        Ok(())
+        new.merge.map_or(Ok(()), |merge| leaderless::merge_column(table, id, merge))
     }
 
     /// The primary key, or the hidden column in its place.

@@ -50,7 +50,7 @@ impl Catalog {
         for table in self.tables.values() {
             for fragment in &table.fragments {
                 let plain = fragment.copies().find(|site| !stored_at.contains_key(site));
-                if let (Replication::Quorum, Some(site)) = (table.replication, plain) {
+                if let (Replication::Quorum, Some(site)) = (&table.replication, plain) {
                     return Err(invalid(format!(
                         "table \"{}\" has replication = 'quorum', and site \"{}\" is no replica group",
                         table.name,
@@ -123,7 +123,7 @@ impl Groups {
         let lies_at_groups = !named.is_empty() && named.iter().all(|site| self.catalog.is_group(*site));
         let is_placed = lies_at_groups || matches!(table.fragmentation, NewFragmentation::Derived { .. });
         let makes_groups = match table.replication {
-            Replication::All => false,
+            Replication::All | Replication::Leaderless(_) => false,
             Replication::Quorum => !is_placed,
         };
         if !makes_groups {

@@ -132,7 +132,15 @@ fn table(name: &str, columns: &str) -> NewTable {
 }
 
 fn column_of(name: &str, ty: SqlType) -> NewColumn {
-    NewColumn { name: name.into(), ty, not_null: false, default: None, missing: Value::Null, identity: None }
+    NewColumn {
+        name: name.into(),
+        ty,
+        not_null: false,
+        default: None,
+        missing: Value::Null,
+        identity: None,
+        merge: None,
+    }
 }
 
 fn sequence(name: &str) -> NewSequence {

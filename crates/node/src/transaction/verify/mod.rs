@@ -107,6 +107,8 @@ impl<'t> Verifier<'t> {
         for held in [Some(&table), parent.as_ref()].into_iter().flatten() {
             txn.lock_table(held, TableLock::Write).await?;
         }
+        // Copies of a leaderless table are the same only at equal clocks.
+        txn.settle(&table, None).await?;
         let mut sites: BTreeMap<ParticipantId, SiteId> = BTreeMap::new();
         for fragment in table.fragments.iter().chain(parent.iter().flat_map(|parent| &parent.fragments)) {
             for site in &fragment.replicas {

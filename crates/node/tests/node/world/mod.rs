@@ -200,6 +200,7 @@ pub fn table(name: &str, columns: &str) -> NewTable {
             default: None,
             missing: Value::Null,
             identity,
+            merge: None,
         });
     }
     new.primary_key = (!key.is_empty()).then_some((None, key));

@@ -45,7 +45,7 @@ pub(super) fn tables() -> Vec<Definition> {
                         t(&x.name),
                         t(how),
                         Value::Int8(x.fragments.len() as i64),
-                        t(format!("{:?}", def::replication(s.catalog, x)).to_lowercase()),
+                        t(def::replication(s.catalog, x).name()),
                         Value::Int8(rows),
                         Value::Int8(bytes),
                     ]
@@ -154,6 +154,7 @@ pub(super) fn tables() -> Vec<Definition> {
     ];
     tables.extend(super::transactions::tables());
     tables.extend(super::groups::tables());
+    tables.extend(super::leaderless::tables());
     tables.push(super::moves::table());
     tables.push(super::nodes::table());
     tables

@@ -8,6 +8,7 @@ mod atoll;
 mod creation;
 mod groups;
 mod information;
+mod leaderless;
 mod moves;
 mod nodes;
 mod relations;

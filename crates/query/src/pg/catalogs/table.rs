@@ -74,7 +74,7 @@ impl Definition {
 }
 
 /// A table with columns written as `name:type`, the type being one letter: o object id, t text, i int4, s int2, l int8, b boolean,
-/// f real, d double, z timestamptz; in upper case an array of it;
+/// f real, d double, z timestamptz, j jsonb; in upper case an array of it;
 /// v int2vector, w oidvector.
 pub fn table(name: &'static str, columns: &'static str, rows: fn(&Source<'_>) -> Vec<Row>) -> Definition {
     define(name, columns, Rows::Known(rows))
@@ -103,6 +103,7 @@ fn define(name: &'static str, columns: &'static str, rows: Rows) -> Definition {
                 "b" => SqlType::Bool,
                 "f" => SqlType::Float4,
                 "d" => SqlType::Float8,
+                "j" => SqlType::Jsonb,
                 "z" => SqlType::TimestampTz(None),
                 _ => SqlType::Text,
             };

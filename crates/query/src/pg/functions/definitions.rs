@@ -204,7 +204,7 @@ pub fn partition_key(table: &Table) -> Option<String> {
 pub fn replication(catalog: &Catalog, table: &Table) -> Replication {
     let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas).peekable();
     let lies_at_groups = sites.peek().is_some() && sites.all(|site| catalog.is_group(*site));
-    if lies_at_groups { Replication::Quorum } else { table.replication }
+    if lies_at_groups { Replication::Quorum } else { table.replication.clone() }
 }
 
 /// A fragment's bounds, as `FOR VALUES …`.

@@ -32,6 +32,10 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn set_setting(&self, name: &str, value: &str, local: bool) -> Result<String>;
     /// All settings with their values.
     fn settings(&self) -> Vec<(&'static str, String)>;
+    /// Whether the session's role may read a table.
+    fn may_select(&self, _table: RelationId) -> bool {
+        false
+    }
     /// The rows of `pg_prepared_statements`.
     fn prepared_statements(&self) -> Vec<Row>;
     /// The rows of `pg_cursors`.

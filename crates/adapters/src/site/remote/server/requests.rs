@@ -49,6 +49,9 @@ pub(super) async fn answer(
             Answer::Row(branch.find_unique(&replica(at)?, index, &values, mode).await?)
         }
         Request::Apply(at, changes) => Answer::Done(branch.apply(&replica(at)?, changes.into_owned()).await?),
+        Request::ApplyOnce(at, changes, request) => {
+            Answer::Done(branch.apply_once(&replica(at)?, changes.into_owned(), &request).await?)
+        }
         Request::UpdateRow(at, key, set) => {
             Answer::Flag(update_row(&*branch, &replica(at)?, key.into_owned(), &set).await?)
         }

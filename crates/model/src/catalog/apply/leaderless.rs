@@ -1,0 +1,195 @@
+//! The rules of leaderless tables.
+//!
+//! Invariant: nothing is declared of such a table that two copies, each keeping it, could break together.
+
+use super::words::names_column;
+use crate::catalog::{
+    Catalog, Column, Conflict, Leaderless, LeaderlessChange, Merge, NewColumn, OnReplicaDown, SIBLINGS_COLUMN, Table,
+};
+use crate::{ColumnId, Error, ErrorKind, Fragmentation, Result, SiteEngine, SqlType};
+use std::sync::Arc;
+
+/// Index numbers from this one on are the store's, for what it keeps beside the rows of a leaderless table.
+const RESERVED_INDEXES: u16 = 0xFF00;
+
+impl Catalog {
+    /// Gives a new table the column for siblings, if it shows them and has not declared it.
+    pub(super) fn add_siblings(&mut self, table: &mut Table) -> Result<()> {
+        let shows = table.leaderless().is_some_and(|options| options.conflict == Conflict::Vector);
+        if !shows || table.position_of(SIBLINGS_COLUMN).is_some() {
+            return Ok(());
+        }
+        self.add_column(table, &NewColumn { not_null: false, ..NewColumn::required(SIBLINGS_COLUMN, SqlType::Jsonb) })
+    }
+
+    /// Refuses a catalog that breaks the invariant of this file.
+    pub(super) fn check_leaderless(&self, before: &Catalog) -> Result<()> {
+        for (id, table) in &self.tables {
+            let old = before.tables.get(id);
+            if old.is_some_and(|old| Arc::ptr_eq(old, table)) {
+                continue;
+            }
+            let leaderless = |id| self.tables.get(id).filter(|parent| parent.leaderless().is_some());
+            if let Some(parent) = table.foreign_keys.iter().find_map(|key| leaderless(&key.parent)) {
+                return Err(foreign_key(parent));
+            }
+            if let Fragmentation::Derived { parent, .. } = &table.fragmentation
+                && let Some(table) = leaderless(parent).or(leaderless(id))
+            {
+                return Err(refused(table, "colocate_with", "A row's place must follow from its own key.")
+                    .hint("Tables with PARTITION BY HASH of equal values, and the same options, lie side by side."));
+            }
+            let Some(options) = table.leaderless() else { continue };
+            self.check_kind(table)?;
+            check_constraints(table, options)?;
+            check_columns(table, options)?;
+            self.check_copies(table, options, old)?;
+        }
+        Ok(())
+    }
+
+    fn check_kind(&self, table: &Table) -> Result<()> {
+        if self.topics.contains_key(&table.id) || self.materialized.contains_key(&table.id) {
+            return Err(Error::unsupported("only plain tables can have replication = 'leaderless'")
+                .hint("replication = 'quorum' goes on without some of the copies as well."));
+        }
+        if table.next_index > RESERVED_INDEXES {
+            return Err(Error::new(ErrorKind::ProgramLimit, "all index numbers of this table have been used"));
+        }
+        if table.on_replica_down != OnReplicaDown::Refuse {
+            return Err(invalid("on_replica_down is for replication = 'all'".to_owned())
+                .hint("Copies of a leaderless table always catch up; write_quorum says how many a write needs."));
+        }
+        Ok(())
+    }
+
+    fn check_copies(&self, table: &Table, options: &Leaderless, old: Option<&Arc<Table>>) -> Result<()> {
+        let has_new_options = old.and_then(|old| old.leaderless()) != Some(options);
+        for fragment in &table.fragments {
+            let is_foreign = |site: &_| self.sites.get(site).is_some_and(|site| site.engine != SiteEngine::Embedded);
+            if let Some(site) = fragment.copies().find(is_foreign) {
+                let what = format!("a copy at site \"{}\"", self.site_name(site));
+                return Err(refused(table, &what, "Only embedded sites keep the versions of rows.")
+                    .hint("Name embedded sites: WITH (sites = '…')."));
+            }
+            // A fragment that has lost a copy for good must be able to get another one.
+            if !has_new_options && old.is_some_and(|old| old.fragment_position(fragment.id).is_some()) {
+                continue;
+            }
+            let copies = fragment.replicas.len() + fragment.behind.len();
+            for (name, quorum) in [("write_quorum", options.write_quorum), ("read_quorum", options.read_quorum)] {
+                if quorum as usize > copies {
+                    let message =
+                        format!("{name} = {quorum} cannot be met: fragment \"{}\" has {copies}", fragment.name);
+                    return Err(invalid(message + if copies == 1 { " copy" } else { " copies" })
+                        .hint("Lower it, or raise \"replicas\"."));
+                }
+            }
+            if let Some((from, to)) = options.topology.gap(&fragment.replicas) {
+                let (from, to) = (self.site_name(from), self.site_name(to));
+                return Err(invalid(format!("the topology has no way from site \"{from}\" to site \"{to}\""))
+                    .hint("Each copy has to reach every other: 'a -> b, b -> a'."));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Notes how a new column is merged.
+pub(super) fn merge_column(table: &mut Table, column: ColumnId, merge: Merge) -> Result<()> {
+    let Some(options) = table.leaderless_mut().filter(|options| options.conflict == Conflict::Crdt) else {
+        return Err(Error::unsupported(format!(
+            "type {} is for leaderless tables with conflict = 'crdt'",
+            merge.name()
+        ))
+        .hint("Say WITH (replication = 'leaderless', conflict = 'crdt'), or use bigint or text[]."));
+    };
+    options.merged.push((column, merge));
+    Ok(())
+}
+
+/// `ALTER TABLE … SET (…)`
+pub(super) fn set_options(table: &mut Table, change: &LeaderlessChange) -> Result<()> {
+    let message = format!("table \"{}\" is not leaderless, and has no such option", table.name);
+    table.leaderless_mut().ok_or_else(|| invalid(message))?.change(change.clone());
+    Ok(())
+}
+
+fn check_constraints(table: &Table, options: &Leaderless) -> Result<()> {
+    if table.has_hidden_key() {
+        return Err(Error::unsupported(format!("leaderless table \"{}\" needs a primary key", table.name))
+            .detail("By it, copies know which of their rows are the same.")
+            .hint("A uuid with DEFAULT gen_random_uuid() is one that no copy has to ask another for."));
+    }
+    if table.indexes.iter().any(|index| index.unique) {
+        return Err(refused(
+            table,
+            "a unique constraint or index",
+            "Two copies could take one value for different rows.",
+        )
+        .hint("Use a plain index, make the value the primary key, or take replication = 'quorum'."));
+    }
+    if !table.foreign_keys.is_empty() {
+        return Err(foreign_key(table));
+    }
+    if table.fragmentation_positions().iter().any(|at| !table.key.contains(&table.columns[*at].id)) {
+        return Err(refused(table, "PARTITION BY a column outside of the key", "Two fragments could take one key.")
+            .hint("Add the column to the primary key."));
+    }
+    for check in &table.checks {
+        // Keys never change, so they are the same in all that is merged.
+        let is_named =
+            |column: &&Column| !table.key.contains(&column.id) && names_column(&check.expression, &column.name);
+        let named: Vec<&Column> = table.columns.iter().filter(is_named).collect();
+        let is_merged = |column: &&Column| options.merge_of(column.id).is_some() || is_siblings(options, column);
+        if named.len() > 1 || named.iter().any(is_merged) {
+            let what = format!("check constraint \"{}\"", check.name);
+            return Err(refused(
+                table,
+                &what,
+                "Values that two copies have written could break it once they are merged.",
+            )
+            .hint("A CHECK may name the key, and one other column that is no counter and no set."));
+        }
+    }
+    Ok(())
+}
+
+fn check_columns(table: &Table, options: &Leaderless) -> Result<()> {
+    let merged = table.columns.iter().filter_map(|column| Some((column, options.merge_of(column.id)?)));
+    for (column, merge) in merged {
+        if table.key.contains(&column.id) || !column.not_null || column.generated.is_some() {
+            return Err(Error::unsupported(format!(
+                "column \"{}\" of type {} cannot be part of the key, an identity, or NULL",
+                column.name,
+                merge.name()
+            )));
+        }
+    }
+    let holds = |c: &Column| c.ty == SqlType::Jsonb && !c.not_null && !table.key.contains(&c.id);
+    if options.conflict == Conflict::Vector && !table.columns.iter().any(|c| is_siblings(options, c) && holds(c)) {
+        return Err(Error::unsupported(format!(
+            "a table with conflict = 'vector' needs its column {SIBLINGS_COLUMN} jsonb, which may be NULL"
+        )));
+    }
+    Ok(())
+}
+
+fn is_siblings(options: &Leaderless, column: &Column) -> bool {
+    options.conflict == Conflict::Vector && column.name == SIBLINGS_COLUMN
+}
+
+fn foreign_key(table: &Table) -> Error {
+    refused(table, "a foreign key", "One copy could delete a row while another makes one that refers to it.")
+        .hint("Leave it out, or take replication = 'quorum'.")
+}
+
+fn refused(table: &Table, what: &str, why: &str) -> Error {
+    Error::unsupported(format!("{what} is not supported with leaderless table \"{}\"", table.name))
+        .detail(why)
+        .table(&table.name)
+}
+
+fn invalid(message: String) -> Error {
+    Error::new(ErrorKind::InvalidParameterValue, message)
+}

@@ -1,0 +1,39 @@
+//! What other nodes ask about the copies here.
+
+use super::Replicator;
+use super::wire::{Opening, Question, decode, encode};
+use crate::coordinator::wall_clock;
+use async_trait::async_trait;
+use atoll_model::{NodeId, Result};
+use atoll_ports::transport::{Answerer, Conversation};
+use bytes::Bytes;
+
+#[async_trait]
+impl Answerer for Replicator {
+    async fn answer(&self, _: NodeId, question: Bytes) -> Result<Bytes> {
+        let layout = self.layout.load_full();
+        match decode(&question)? {
+            Question::Tell(standings) => {
+                self.hear(standings);
+                encode(&wall_clock())
+            }
+            Question::Standing(copy) => {
+                layout.local(copy)?;
+                // It is asked for after each commit that another node has made here.
+                self.wrote();
+                encode(&self.standing_of(copy).await?)
+            }
+            Question::Reach(reach) => {
+                layout.local(reach.copy)?;
+                encode(&self.reach(reach).await?)
+            }
+            Question::Copies => encode(&self.own_copies(&layout)),
+            Question::Losses(table, site, skip) => encode(&self.own_losses(&layout, table, site, skip)?),
+        }
+    }
+
+    async fn converse(&self, _: NodeId, opening: Bytes, conversation: Conversation) -> Result<()> {
+        let Opening::Transfer(from, asked) = decode(&opening)?;
+        self.send(from, &asked, &conversation.outgoing).await
+    }
+}

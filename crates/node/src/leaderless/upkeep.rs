@@ -1,0 +1,157 @@
+//! What the copies here do by themselves: they ask for what they lack, and forget what all have.
+//!
+//! Invariant: a copy does one thing at a time, and one that is held up holds up no other.
+
+use super::Replicator;
+use super::layout::{Layout, Local, Placed, Work};
+use super::links::GATHER;
+use atoll_model::{ErrorKind, Result};
+use atoll_ports::site::Replica;
+use atoll_protocol::leaderless::{Next, Place, next};
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, sleep};
+
+/// Copies that are at work at a time, beside those that transactions wait for.
+const AT_ONCE: usize = 32;
+
+/// How often a copy looks what it may forget, and how long it rests after a failure.
+const LOOK: Duration = Duration::from_millis(500);
+
+/// How often old records are looked for.
+const EXPIRY: Duration = Duration::from_secs(600);
+
+/// Sets copies to work whenever something has changed.
+pub(super) async fn run(replicator: Weak<Replicator>, mut changed: watch::Receiver<()>, mut news: watch::Receiver<()>) {
+    let places = Arc::new(Semaphore::new(AT_ONCE));
+    loop {
+        let Some(replicator) = replicator.upgrade() else { return };
+        let layout = replicator.layout.load_full();
+        for (id, local) in &layout.locals {
+            let (Some(placed), Ok(mut work)) = (layout.fragments.get(&id.0), local.work.clone().try_lock_owned())
+            else {
+                continue;
+            };
+            let is_due = |last: Option<Instant>| last.is_none_or(|at| at.elapsed() >= LOOK);
+            let looks = is_due(work.looked) && placed.place(id.1) != Place::Outside;
+            if !is_due(work.failed) || !(looks || replicator.next(&layout, placed, local).is_ok_and(|n| n.is_some())) {
+                continue;
+            }
+            let Ok(place) = places.clone().acquire_owned().await else { return };
+            let (this, id) = (replicator.clone(), *id);
+            replicator.spawn(async move {
+                let (_place, layout) = (place, this.layout.load_full());
+                let Ok((placed, local)) = layout.local(id) else { return };
+                let outcome = this.work(&layout, placed, local, &mut work, looks).await;
+                work.failed = outcome.is_err().then(Instant::now);
+                tell_of(&placed.replica(id.1), outcome);
+            });
+        }
+        drop(replicator);
+        sleep(GATHER / 5).await;
+        tokio::select! {
+            // Other sites of this process follow the one that has changed.
+            _ = changed.changed() => sleep(GATHER).await,
+            _ = news.changed() => {}
+            () = sleep(LOOK) => {}
+        }
+    }
+}
+
+/// Logs what has failed in the background, where it is tried again.
+pub(super) fn tell_of(at: &Replica, outcome: Result<()>) {
+    use ErrorKind::{AdminShutdown, Deadlock, LockTimeout, SerializationFailure, SiteUnavailable};
+    let Err(error) = outcome else { return };
+    let (table, fragment) = (&at.table.name, at.fragment);
+    if matches!(error.kind(), SiteUnavailable | SerializationFailure | LockTimeout | Deadlock | AdminShutdown) {
+        tracing::debug!(table, %fragment, %error, "a copy of a leaderless table is held up");
+    } else {
+        tracing::warn!(table, %fragment, %error, "a copy of a leaderless table cannot follow the others");
+    }
+}
+
+/// Removes old records of requests and lost updates.
+pub(super) async fn expire(replicator: Weak<Replicator>) {
+    loop {
+        sleep(EXPIRY).await;
+        let Some(replicator) = replicator.upgrade() else { return };
+        let layout = replicator.layout.load_full();
+        let mut tables: Vec<_> = layout.fragments.values().map(|placed| placed.table.id).collect();
+        tables.sort_unstable();
+        tables.dedup();
+        for site in layout.sites().filter(|site| layout.node_of(*site).is_none()) {
+            let mut shared = HashMap::new();
+            for (fragment, placed) in layout.fragments.iter().filter(|(_, placed)| placed.place(site) != Place::Outside)
+            {
+                let Ok((_, local)) = layout.local((placed.id(), site)) else { continue };
+                shared.extend(local.work.lock().await.floor.shared_until().map(|until| (*fragment, until)));
+            }
+            if let Err(error) = replicator.store.expire(site, &tables, &shared).await {
+                tracing::warn!(%error, "old records of leaderless tables could not be removed");
+            }
+        }
+    }
+}
+
+impl Replicator {
+    pub(super) fn next(&self, layout: &Layout, placed: &Placed, local: &Local) -> Result<Option<Next>> {
+        // The others first: none of them can have more of this site's than it has afterwards.
+        let others = self.others(layout, placed, local.site);
+        Ok(next(local.site, placed.place(local.site), &self.standing(placed, local)?, &others))
+    }
+
+    async fn work(&self, layout: &Layout, placed: &Placed, local: &Local, work: &mut Work, looks: bool) -> Result<()> {
+        // Whatever becomes of the rest: a copy that cannot follow one of the others still has to bound its log.
+        let followed = match self.next(layout, placed, local)? {
+            Some(next) => self.carry_out(layout, placed, local, next).await,
+            None => Ok(()),
+        };
+        if looks {
+            work.looked = Some(Instant::now());
+            self.forget(layout, placed, local, work).await?;
+        }
+        followed
+    }
+
+    /// The caller has the copy's [`Work`].
+    pub(super) async fn carry_out(&self, layout: &Layout, placed: &Placed, local: &Local, next: Next) -> Result<()> {
+        let at = placed.replica(local.site);
+        let outcome = match next {
+            Next::Ask(source, asked) => self.pull(layout, placed, local, source, asked).await,
+            Next::Void => self.void(&at).await,
+            Next::Discard => self.store.discard(&at).await,
+        };
+        self.changed.send_replace(());
+        outcome
+    }
+
+    pub(super) async fn void(&self, at: &Replica) -> Result<()> {
+        let (table, fragment) = (&at.table.name, at.fragment);
+        tracing::warn!(table, %fragment, "a copy has lost writes that others have, as after a restore; it is filled anew");
+        self.store.void(at).await
+    }
+
+    async fn forget(&self, layout: &Layout, placed: &Placed, local: &Local, work: &mut Work) -> Result<()> {
+        let (own, at) = self.timed_standing(placed, local)?;
+        let copies: Vec<_> = placed.fragment().written().collect();
+        let is_whole = placed.place(local.site).is_whole(own.role);
+        if !is_whole || copies != work.copies {
+            work.floor.begin_anew();
+            work.copies = copies;
+        }
+        if !is_whole {
+            return Ok(());
+        }
+        let forget = work.floor.step(local.site, &own, at, &self.others(layout, placed, local.site));
+        if forget.deletions.is_none() && own.logged_since.covers(&forget.log) {
+            return Ok(());
+        }
+        let outcome = self.store.forget(&placed.replica(local.site), &forget).await;
+        if !matches!(outcome, Ok(true)) {
+            work.floor.begin_anew();
+        }
+        outcome.map(drop)
+    }
+}

@@ -1,0 +1,349 @@
+//! A transaction's part in leaderless tables: it works at one copy of each fragment, which catches up before it is used and is followed by the others after the commit.
+//!
+//! Invariant: nothing is read of a copy that lacks what the session has seen, or what a read quorum had when the statement first came to it.
+
+use super::{Route, Txn};
+use crate::leaderless::{CopyId, Replicator};
+use atoll_model::leaderless::{Clock, REQUEST_CONSTRAINT};
+use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, FragmentId, Result, SiteId, Table, TableChange};
+use atoll_ports::cluster::TableLock;
+use atoll_ports::leaderless::{Achieved, SessionClock};
+use atoll_ports::site::{Isolation, RowChange};
+use futures::future::{join_all, try_join_all};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Fragments whose copies are brought up to each other at a time.
+const AT_ONCE: usize = 16;
+
+/// What a transaction keeps of this.
+#[derive(Default)]
+pub(super) struct Leaderless {
+    session: Option<Arc<SessionClock>>,
+    request: Option<String>,
+    used: BTreeMap<FragmentId, Used>,
+    /// Copies that are chosen, and have yet to catch up.
+    due: Vec<CopyId>,
+    /// The snapshots of the statement, or of the transaction where it has one for all, have shown something.
+    has_read: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Used {
+    site: SiteId,
+    has_read_quorum: bool,
+    /// It has caught up for the running statement, or is about to.
+    is_current: bool,
+    /// Rows are locked there. It catches up no more then: a merge could be waiting for them.
+    is_locked: bool,
+    is_written: bool,
+}
+
+impl Leaderless {
+    pub(super) fn belongs_to(&mut self, session: &Arc<SessionClock>, request: Option<&str>) {
+        self.session.get_or_insert_with(|| session.clone());
+        if self.request.as_deref() != request {
+            self.request = request.map(str::to_owned);
+        }
+    }
+
+    /// A statement begins, with snapshots of its own.
+    pub(super) fn renew(&mut self) {
+        self.has_read = false;
+        self.used
+            .values_mut()
+            .filter(|used| used.has_read_quorum && !used.is_locked)
+            .for_each(|used| used.is_current = false);
+    }
+
+    /// Something is about to be read, unless a copy has to catch up first.
+    pub(super) fn may_read(&mut self) -> bool {
+        self.has_read |= self.due.is_empty();
+        self.due.is_empty()
+    }
+}
+
+impl Txn {
+    fn replicator(&self) -> Result<&Arc<Replicator>> {
+        self.node.replicator.as_ref().ok_or_else(|| Error::unsupported("this node has no store for leaderless tables"))
+    }
+
+    /// The copy of a leaderless table's fragment at which the transaction works.
+    pub(super) fn working_copy(&self, table: &Table, at: usize) -> Option<SiteId> {
+        let (fragment, options) = (table.fragments.get(at)?, table.leaderless()?);
+        let mut part = self.leaderless.lock();
+        let Leaderless { session, used, due, .. } = &mut *part;
+        let known = used.get(&fragment.id).copied().filter(|used| fragment.replicas.contains(&used.site));
+        let mut copy = match known {
+            Some(used) => used,
+            None => {
+                let usable = self.replicator().map(|replicator| replicator.usable(fragment)).unwrap_or_default();
+                let last = session.as_ref().and_then(|session| session.of(fragment.id).at);
+                let site = last.filter(|site| usable.contains(site)).or_else(|| self.balanced(table, &usable));
+                let (site, has_read_quorum) = (site.or(fragment.replicas.first().copied())?, options.read_quorum > 1);
+                Used { site, has_read_quorum, is_current: false, is_locked: false, is_written: false }
+            }
+        };
+        if !std::mem::replace(&mut copy.is_current, true) {
+            due.push((fragment.id, copy.site));
+        }
+        used.insert(fragment.id, copy);
+        Some(copy.site)
+    }
+
+    /// As [`Txn::route`], but for a leaderless table with the one copy that is worked at, which has caught up.
+    pub(super) async fn working_route<'a>(&self, table: &'a Table, at: usize) -> Result<Route<'a>> {
+        let route = Self::route(table, at)?;
+        let Some(site) = self.working_copy(table, at) else { return Ok(route) };
+        self.catch_up(false).await?;
+        if let Some(used) = self.leaderless.lock().used.get_mut(&table.fragments[at].id) {
+            used.is_locked = true;
+        }
+        Ok(route.at(site))
+    }
+
+    /// Has the copies that are chosen catch up. `reads`: snapshots have to show that; locks show the newest rows anyway.
+    pub(super) async fn catch_up(&self, reads: bool) -> Result<()> {
+        if self.leaderless.lock().may_read() {
+            return Ok(());
+        }
+        Box::pin(self.catch_up_due(reads)).await
+    }
+
+    async fn catch_up_due(&self, reads: bool) -> Result<()> {
+        if self.options.isolation == Isolation::Serializable {
+            return Err(Error::unsupported("SERIALIZABLE is not supported with leaderless tables")
+                .detail("Other copies take writes that this transaction cannot know of.")
+                .hint("Use REPEATABLE READ, or replication = 'quorum'."));
+        }
+        let (replicator, _turn) = (self.replicator()?, self.catching_up.lock().await);
+        loop {
+            let (due, session, has_read) = {
+                let mut part = self.leaderless.lock();
+                if part.may_read() {
+                    return Ok(());
+                }
+                (part.due.clone(), part.session.clone(), part.has_read)
+            };
+            let catch_up = |copy: &CopyId| {
+                let seen = session.as_ref().map(|session| session.of(copy.0)).filter(|seen| seen.at != Some(copy.1));
+                replicator.catch_up(*copy, seen.map(|seen| seen.clock).unwrap_or_default())
+            };
+            let standings = try_join_all(due.iter().map(catch_up)).await?;
+            for (copy, standing) in due.iter().zip(standings) {
+                standing.map_or(Ok(()), |standing| self.see_merged(copy.1, standing.merged_at, has_read, reads))?;
+            }
+            self.leaderless.lock().due.retain(|copy| !due.contains(copy));
+        }
+    }
+
+    /// Makes sure that the snapshot at a site shows what was merged there by a time.
+    fn see_merged(&self, site: SiteId, merged_at: u64, has_read: bool, reads: bool) -> Result<()> {
+        let Some(branch) = self.open_branch(self.node.participant(site)?)? else { return Ok(()) };
+        let per_statement = self.options.isolation == Isolation::ReadCommitted;
+        if per_statement && !has_read {
+            branch.begin_statement();
+        } else if branch.snapshot().0 <= merged_at && (reads || !per_statement) {
+            let message =
+                "could not serialize access: a copy of a leaderless table has caught up since the snapshot was taken";
+            return Err(
+                Error::new(ErrorKind::SerializationFailure, message).hint("The transaction might succeed if retried.")
+            );
+        }
+        Ok(())
+    }
+
+    /// A savepoint was returned to: the copies that a statement has failed to bring up are not waited for by the next one.
+    pub(super) fn forget_due(&self) {
+        let mut part = self.leaderless.lock();
+        for (fragment, _) in std::mem::take(&mut part.due) {
+            if part.used.get(&fragment).is_some_and(|used| !used.is_locked) {
+                part.used.remove(&fragment);
+            }
+        }
+    }
+
+    /// Refuses changes that would make a row another one: that is a DELETE and an INSERT, which meet conflicts each by itself.
+    pub(super) fn check_keys_stay(table: &Table, changes: &[RowChange]) -> Result<()> {
+        let key = if table.leaderless().is_some() { table.key_positions() } else { return Ok(()) };
+        let moves = |change: &RowChange| matches!(change, RowChange::Update { old, new } if key.iter().any(|at| !old[*at].matches(&new[*at])));
+        if !changes.iter().any(moves) {
+            return Ok(());
+        }
+        Err(Error::unsupported(format!("UPDATE of the key of leaderless table \"{}\" is not supported", table.name))
+            .detail("By the key, copies know which of their rows are the same.")
+            .hint("DELETE the row, and INSERT another one."))
+    }
+
+    /// Applies changes at the copy that is worked at.
+    pub(super) async fn apply_leaderless(&self, table: &Arc<Table>, at: usize, changes: Vec<RowChange>) -> Result<()> {
+        let site = self.working_route(table, at).await?.writes.first().copied();
+        let replica = Self::replica(table, at, site.ok_or_else(|| Error::internal("a fragment has no copy"))?)?;
+        let (replicator, copy) = (self.replicator()?, (replica.fragment, replica.site));
+        let (is_first, request) = {
+            let part = self.leaderless.lock();
+            let used = part.used.get(&replica.fragment);
+            (used.is_none_or(|used| !used.is_written), part.request.clone())
+        };
+        if is_first {
+            replicator.check_clock(replica.site).await?;
+            replicator.check_write_quorum(copy)?;
+            self.leaderless.lock().used.entry(replica.fragment).and_modify(|used| used.is_written = true);
+        }
+        self.uses(replica.fragment, replica.site, true);
+        self.node.sites.get(replica.site)?.written.count(&changes);
+        let branch = self.branch_at(replica.site).await?;
+        let Some(request) = request else { return branch.apply(&replica, changes).await };
+        let outcome = branch.apply_once(&replica, changes, &request).await;
+        if outcome.as_ref().is_err_and(|error| error.constraint_name() == Some(REQUEST_CONSTRAINT)) {
+            // This answer takes the place of the acknowledgement that was lost, and promises as much.
+            let clock = replicator.standing_of(copy).await?.clock;
+            let achieved = replicator.spread(copy, clock.clone()).await?;
+            if let Some(session) = &self.leaderless.lock().session {
+                session.saw(copy.0, &clock, Some(copy.1));
+                session.wrote(Some(achieved));
+            }
+        }
+        outcome
+    }
+
+    /// Before the commit: enough copies can be reached for it.
+    pub(super) fn check_write_quorums(&self) -> Result<()> {
+        let part = self.leaderless.lock();
+        let mut written = part.used.iter().filter(|(_, used)| used.is_written);
+        written.try_for_each(|(fragment, used)| self.replicator()?.check_write_quorum((*fragment, used.site)))
+    }
+
+    /// However the transaction ends: the session has seen what the copies have, as far as that is known without asking.
+    pub(super) fn note_seen(&self) {
+        let part = self.leaderless.lock();
+        let (Some(replicator), Some(session)) = (&self.node.replicator, &part.session) else { return };
+        for (fragment, used) in part.used.iter().filter(|(fragment, _)| !part.due.iter().any(|due| due.0 == **fragment))
+        {
+            let horizon = replicator.last_known((*fragment, used.site)).map(|standing| standing.horizon);
+            session.saw(*fragment, &horizon.unwrap_or_default(), Some(used.site));
+        }
+    }
+
+    /// After the commit: waits for the write quorums, and tells the session what it has seen.
+    pub(super) async fn acknowledge(&self, wrote: bool) -> Result<()> {
+        let (used, session) = {
+            let mut part = self.leaderless.lock();
+            let Leaderless { used, due, .. } = &mut *part;
+            used.retain(|fragment, _| !due.iter().any(|due| due.0 == *fragment));
+            (std::mem::take(used), part.session.clone())
+        };
+        let mut achieved = Ok(None);
+        if !used.is_empty() {
+            let each =
+                used.iter().map(|(fragment, used)| self.acknowledge_at(*fragment, *used, wrote, session.as_deref()));
+            let all = Box::pin(join_all(each)).await.into_iter().collect::<Result<Vec<_>>>();
+            achieved = all.map(|all| all.into_iter().flatten().min());
+        }
+        if let Some(session) = session.filter(|_| wrote) {
+            session.wrote(achieved.clone().unwrap_or_default());
+        }
+        achieved.map(drop)
+    }
+
+    async fn acknowledge_at(
+        &self,
+        fragment: FragmentId,
+        used: Used,
+        wrote: bool,
+        session: Option<&SessionClock>,
+    ) -> Result<Option<Achieved>> {
+        let (replicator, copy) = (self.replicator()?, (fragment, used.site));
+        let is_written = used.is_written && wrote;
+        if !replicator.knows(fragment) || (!is_written && session.is_none()) {
+            return Ok(None);
+        }
+        let asking = async {
+            if is_written {
+                // After two phases, the last one may still be on its way.
+                self.node.coordinator.clear(self.node.participant(used.site)?).await?;
+            }
+            replicator.standing_of(copy).await
+        };
+        let standing = asking.await.map_err(|error| if wrote { unconfirmed(&error) } else { error })?;
+        session.inspect(|session| session.saw(fragment, &standing.horizon, Some(used.site)));
+        if !is_written {
+            return Ok(None);
+        }
+        replicator.wrote();
+        replicator.spread(copy, Clock::from_iter([(used.site, standing.clock.get(used.site))])).await.map(Some)
+    }
+
+    /// Has the copies of leaderless tables be the same before a command changes what they are. The tables are locked.
+    pub(super) async fn settle_for(&self, before: &Catalog, next: &Catalog, command: &CatalogCommand) -> Result<()> {
+        let has_leaderless = |catalog: &Catalog| catalog.tables.values().any(|table| table.leaderless().is_some());
+        if let Some(term) = self.node.term.as_ref().filter(|_| has_leaderless(next) && !has_leaderless(before)) {
+            self.replicator()?.check_versions(term.others().into_iter().map(|who| who.node)).await?;
+        }
+        let changed =
+            before.tables.iter().filter(|(id, table)| !next.tables.get(id).is_some_and(|t| Arc::ptr_eq(t, table)));
+        for table in changed.map(|(_, table)| table).filter(|table| table.leaderless().is_some()) {
+            match command {
+                // A copy that is cut off does no harm by going on as before.
+                CatalogCommand::BeginMove { .. }
+                | CatalogCommand::CancelMove { .. }
+                | CatalogCommand::SetBehind { .. }
+                | CatalogCommand::Rejoin { .. }
+                | CatalogCommand::AlterTable { change: TableChange::SetLeaderless(_), .. } => {}
+                CatalogCommand::PromoteCopy { fragment, .. } => self.settle(table, Some(fragment)).await?,
+                _ => self.settle(table, None).await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Locks a leaderless table against writers, and has its copies be the same: those of one fragment, or of all.
+    ///
+    /// # Errors
+    /// `SiteUnavailable`: one cannot be reached, or its node takes no part in the term, so that it may be taking writes.
+    pub(crate) async fn settle(&self, table: &Table, only: Option<&str>) -> Result<()> {
+        if table.leaderless().is_none() {
+            return Ok(());
+        }
+        self.hold(table.id, TableLock::Exclusive).await?;
+        let (replicator, committed) = (self.replicator()?, self.node.definitions.load_full());
+        let Some(table) = committed.tables.get(&table.id) else { return Ok(()) };
+        let fragments = table.fragments.iter().filter(|fragment| only.is_none_or(|name| fragment.name == name));
+        let copies: Vec<(FragmentId, Vec<SiteId>)> = fragments.map(|f| (f.id, f.written().collect())).collect();
+        let needs_all = |error: Error| {
+            let message = format!("this needs all copies of leaderless table \"{}\"", table.name);
+            Error::new(error.kind(), format!("{message}: {}", error.message()))
+                .detail("One that is cut off may be taking writes.")
+                .hint("Try again when it is back, or when the move is done. REMOVE NODE gives up a node for good.")
+        };
+        let mut sites: Vec<SiteId> = copies.iter().flat_map(|(_, sites)| sites).copied().collect();
+        sites.sort_unstable();
+        sites.dedup();
+        for site in sites {
+            self.check_takes_part(&committed, site).map_err(needs_all)?;
+            self.node.coordinator.clear(self.node.participant(site)?).await.map_err(needs_all)?;
+        }
+        let each: Vec<_> = copies.iter().map(|(fragment, sites)| replicator.settle(*fragment, sites)).collect();
+        stream::iter(each).buffer_unordered(AT_ONCE).try_collect::<()>().await.map_err(needs_all)
+    }
+
+    fn check_takes_part(&self, catalog: &Catalog, site: SiteId) -> Result<()> {
+        let (Some(term), Some(node)) = (&self.node.term, catalog.sites.get(&site).and_then(|site| site.node())) else {
+            return Ok(());
+        };
+        if node == term.links().me() || term.others().iter().any(|who| who.node == node) {
+            return Ok(());
+        }
+        Err(Error::new(ErrorKind::SiteUnavailable, format!("site \"{}\" is unavailable", catalog.site_name(site))))
+    }
+}
+
+fn unconfirmed(cause: &Error) -> Error {
+    Error::new(
+        ErrorKind::StatementCompletionUnknown,
+        "the transaction is committed, but a copy that it has used is lost since",
+    )
+    .detail(cause.message().to_owned())
+    .indeterminate()
+}

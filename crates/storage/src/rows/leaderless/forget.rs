@@ -1,0 +1,181 @@
+//! What a copy lets go of: its log, tombstones, old records, or everything.
+//!
+//! Invariant: what is gone is gone with the commit that says so in the standing, or after it. None of that needs to be durable, but that a copy is void.
+
+use super::{Encoded, LOG, LeaderlessCopy, ROWS, TOMBSTONES, VERSIONS, decode, log_entry, prefixed, requests};
+use crate::kv::{LockWait, Space, Store, Txn, TxnOptions};
+use crate::rows::key::key_prefix;
+use crate::rows::write::PREFIX;
+use atoll_model::leaderless::{Clock, Forget, Kind, Role, Standing};
+use atoll_model::{FragmentId, RelationId, Result};
+use std::sync::Arc;
+
+/// Keys that go in one commit.
+const CHUNK: usize = 2000;
+
+/// Microseconds for which records of requests are kept at least, and of lost updates at most.
+const REQUESTS_KEPT: u64 = 3600 * 1_000_000;
+const LOSSES_KEPT: u64 = 30 * 24 * 3600 * 1_000_000;
+
+/// Lost updates of a table that are kept; the oldest go.
+const MOST_LOSSES: usize = 100_000;
+
+fn begin(store: &Store) -> Txn {
+    store.begin(TxnOptions { synchronous_commit: false, ..TxnOptions::default() })
+}
+
+/// Deletes keys that nobody writes any more.
+async fn delete(store: &Store, space: &Arc<Space>, keys: impl Iterator<Item = Result<fjall::Slice>>) -> Result<()> {
+    let mut keys = keys.peekable();
+    while keys.peek().is_some() {
+        let txn = begin(store);
+        keys.by_ref().take(CHUNK).try_for_each(|key| txn.delete(space, &key?))?;
+        txn.commit().await?;
+    }
+    Ok(())
+}
+
+impl LeaderlessCopy {
+    /// Forgets what it may. `false`: some tombstones are left, as their rows are locked.
+    ///
+    /// # Errors
+    /// Those of writing.
+    pub async fn forget(&self, forget: &Forget) -> Result<bool> {
+        let (mut standing, _) = self.standing()?;
+        let before = standing.logged_since.clone();
+        if !before.covers(&forget.log) {
+            standing.logged_since.join(&forget.log.meet(&standing.clock));
+            let txn = begin(&self.store);
+            self.put_standing(&txn, &standing)?;
+            txn.commit().await?;
+            self.drop_log(&before, &standing.logged_since).await?;
+        }
+        let Some((until, floor)) = &forget.deletions else { return Ok(true) };
+        standing.floor.join(floor);
+        let is_old = |timestamp: Option<u64>| timestamp.is_some_and(|timestamp| timestamp <= *until);
+        let all = prefixed(&self.view(), &self.key(TOMBSTONES, &[]));
+        let mut old =
+            all.filter(|entry| entry.as_ref().map_or(true, |(_, stored)| is_old(stored.timestamp()))).peekable();
+        let mut is_all = true;
+        while old.peek().is_some() {
+            let txn = begin(&self.store);
+            for entry in old.by_ref().take(CHUNK) {
+                let (key, _) = entry?;
+                if !self.lock(&txn, &key[PREFIX..], LockWait::Never).await? {
+                    is_all = false;
+                    continue;
+                }
+                // It may have been written, and deleted again, since it was seen.
+                if let Some(stored) = txn.latest(&self.space, &key)?.filter(|stored| is_old(stored.timestamp())) {
+                    standing.forgotten = standing.forgotten.max(decode::<Encoded>(stored.payload())?.stamp());
+                    txn.delete(&self.space, &key)?;
+                }
+            }
+            self.put_standing(&txn, &standing)?;
+            txn.commit().await?;
+        }
+        Ok(is_all)
+    }
+
+    /// Deletes the entries after one clock and up to another.
+    pub(super) async fn drop_log(&self, after: &Clock, until: &Clock) -> Result<()> {
+        let view = self.view();
+        let of = |(origin, until)| self.log(&view, origin, after.get(origin) + 1, until, false);
+        let entries = until.iter().map(of).collect::<Vec<_>>().into_iter().flatten();
+        delete(&self.store, &self.space, entries.map(|entry| entry.map(|(key, _)| key))).await
+    }
+
+    /// How many tombstones it has.
+    ///
+    /// # Errors
+    /// Those of reading.
+    pub fn tombstones(&self) -> Result<u64> {
+        prefixed(&self.view(), &self.key(TOMBSTONES, &[])).try_fold(0, |count, entry| entry.map(|_| count + 1))
+    }
+
+    /// Has it be [`Role::Void`] from now on.
+    ///
+    /// # Errors
+    /// Those of writing.
+    pub async fn void(&self) -> Result<()> {
+        let txn = self.store.begin(TxnOptions::default());
+        self.put_standing(&txn, &Standing { role: Role::Void, ..self.standing()?.0 })?;
+        txn.commit().await.map(drop)
+    }
+
+    /// Makes it void and empty, to be filled from a copy with this clock. Rows that were written here, and that the other has not heard of, become lost updates.
+    ///
+    /// # Errors
+    /// Those of writing.
+    pub async fn clear(&self, source: &Clock) -> Result<()> {
+        self.void().await?;
+        let view = self.view();
+        let mut unsent = self.log(&view, self.site, source.get(self.site) + 1, u64::MAX, false).peekable();
+        while unsent.peek().is_some() {
+            let txn = begin(&self.store);
+            for entry in unsent.by_ref().take(CHUNK) {
+                let (entry, _) = entry?;
+                let (_, Kind::Row, key) = log_entry(&entry)? else { continue };
+                if let Some(loss) = self.version(&txn, key)?.0.given_up(self.rules()?) {
+                    self.note_loss(&txn, key, &loss)?;
+                }
+            }
+            txn.commit().await?;
+        }
+        let indexes = self.codec.indexes.iter().map(|index| index.id);
+        for order in [LOG, ROWS, VERSIONS, TOMBSTONES].into_iter().chain(indexes).collect::<Vec<_>>() {
+            self.store.purge(&self.space, &self.key(order, &[]), 0).await?;
+        }
+        self.store.forget_size(&self.space, self.fragment);
+        let txn = begin(&self.store);
+        self.put_standing(&txn, &Standing { role: Role::Void, ..Standing::default() })?;
+        txn.commit().await.map(drop)
+    }
+
+    /// Removes all that a stand-in has.
+    ///
+    /// # Errors
+    /// Those of writing.
+    pub async fn discard(&self) -> Result<()> {
+        self.void().await?;
+        self.store.purge(&self.space, &self.fragment.to_be_bytes(), 0).await?;
+        self.store.forget_size(&self.space, self.fragment);
+        let txn = begin(&self.store);
+        txn.delete(&self.space, &self.key(super::STANDING, &[]))?;
+        txn.count(&self.space, self.fragment, 0, 0);
+        txn.commit().await.map(drop)
+    }
+
+    /// Removes a site's records of requests and of lost updates that are old, or of tables that are gone. `shared`: the time of the store up to which all copies of a
+    /// fragment have what this site has, unless it has none.
+    ///
+    /// # Errors
+    /// Those of writing.
+    pub async fn expire(
+        store: &Store,
+        space: &Arc<Space>,
+        exists: &(dyn Fn(RelationId) -> bool + Sync),
+        shared: &(dyn Fn(FragmentId) -> Option<u64> + Sync),
+    ) -> Result<()> {
+        let view = begin(store).view(space);
+        let (now, wall) = (view.timestamp(), super::wall_clock());
+        let table_of = |key: &[u8]| key.get(PREFIX..).and_then(<[u8]>::first_chunk).copied().map(u32::from_be_bytes);
+        let is_gone = |key: &[u8]| table_of(key).is_none_or(|table| !exists(RelationId(table)));
+        let requests = prefixed(&view, &key_prefix(0, Kind::Request as u16)).filter(|entry| {
+            let Ok((key, stored)) = entry else { return true };
+            let until = requests::fragment_of(key).and_then(|fragment| shared(FragmentId(fragment))).unwrap_or(now);
+            is_gone(key) || stored.timestamp().is_some_and(|at| at <= until && at + REQUESTS_KEPT < wall)
+        });
+        delete(store, space, requests.map(|entry| entry.map(|(key, _)| key))).await?;
+        let (from, to) = (key_prefix(0, Kind::Loss as u16), key_prefix(0, Kind::Loss as u16 + 1));
+        let newest_first = view.scan(std::ops::Bound::Included(&from), std::ops::Bound::Excluded(&to), true);
+        let (mut table, mut count) = (None, 0);
+        let losses = newest_first.filter(|entry| {
+            let Ok((key, stored)) = entry else { return true };
+            count = if table == table_of(key) { count + 1 } else { 1 };
+            table = table_of(key);
+            is_gone(key) || count > MOST_LOSSES || stored.timestamp().is_some_and(|at| at + LOSSES_KEPT < wall)
+        });
+        delete(store, space, losses.map(|entry| entry.map(|(key, _)| key))).await
+    }
+}

@@ -1,0 +1,113 @@
+//! Requests that count once.
+//!
+//! Each site that does a request at a fragment writes a record of it, `[length of the id: u8][id][fragment][site]`, which travels like a row. A site that has one for an id
+//! refuses the id. Sites that did not know of each other meet in their records: the one with the later dot takes its own increments back.
+//!
+//! Invariant: a record is written, and its increments are taken back, under the lock of its id, and the latter in the commit that strikes them from it.
+
+use super::{Before, LeaderlessCopy, decode, encode, prefixed};
+use crate::kv::{LockMode, LockWait, Txn};
+use crate::rows::row::corrupt;
+use atoll_model::leaderless::{Dot, Increment, Kind, REQUEST_CONSTRAINT};
+use atoll_model::{Error, ErrorKind, Result};
+use serde::{Deserialize, Serialize};
+
+/// In the place of an index, for the locks on ids.
+const LOCKS: u16 = 0xFFFF;
+
+/// Bytes of a record's key behind the id.
+const BEHIND_ID: usize = 8;
+
+/// With the keys of their rows.
+pub(super) type Increments = Vec<(Vec<u8>, Increment)>;
+
+#[derive(Serialize, Deserialize)]
+struct Record {
+    dot: Dot,
+    increments: Increments,
+}
+
+/// The fragment at which the request of a record was done.
+pub(super) fn fragment_of(key: &[u8]) -> Option<u32> {
+    key.last_chunk::<BEHIND_ID>()?.first_chunk().copied().map(u32::from_be_bytes)
+}
+
+fn id_key(id: &str) -> Result<Vec<u8>> {
+    let too_long = || Error::new(ErrorKind::InvalidParameterValue, "a request id has at most 255 bytes");
+    Ok([&[u8::try_from(id.len()).map_err(|_| too_long())?], id.as_bytes()].concat())
+}
+
+impl LeaderlessCopy {
+    /// Makes sure that no other transaction has done a request at this site, and waits for one that is at it.
+    pub(super) async fn claim_request(&self, txn: &Txn, wait: LockWait, id: &str) -> Result<()> {
+        let key = id_key(id)?;
+        if !txn.lock(self.codec.locks(LOCKS), &key, LockMode::Exclusive, wait).await? {
+            return Err(self.codec.not_available());
+        }
+        // Committed ones alone: this transaction may have written under the id before.
+        if prefixed(&self.view(), &self.record_key(Kind::Request, &key)).next().transpose()?.is_none() {
+            return Ok(());
+        }
+        Err(Error::new(ErrorKind::UniqueViolation, format!("request \"{id}\" was done before"))
+            .hint("There is nothing to try again. The next request needs another atoll.request_id.")
+            .constraint(REQUEST_CONSTRAINT)
+            .table(&self.codec.table().name))
+    }
+
+    /// Adds what a transaction has written to the record of its request.
+    pub(super) fn note_request(&self, txn: &Txn, id: &str, dot: Dot, increments: Increments) -> Result<()> {
+        let key = self.own_record(&id_key(id)?);
+        let mut record = self.record(txn, &key)?.unwrap_or(Record { dot, increments: vec![] });
+        record.increments.extend(increments);
+        txn.put(&self.space, &self.record_key(Kind::Request, &key), &encode(&record)?)?;
+        self.log_own(txn, Kind::Request, &key)
+    }
+
+    /// Takes another site's record. `false`: it needs a lock that another transaction has, and has done nothing.
+    pub(super) async fn merge_request(&self, txn: &Txn, wait: LockWait, key: &[u8], state: &[u8]) -> Result<bool> {
+        let id = key.split_last_chunk::<BEHIND_ID>().ok_or_else(|| corrupt("key of a request"))?.0;
+        if !txn.lock(self.codec.locks(LOCKS), id, LockMode::Exclusive, wait).await? {
+            return Ok(false);
+        }
+        let (theirs, own_key) = (decode::<Record>(state)?, self.own_record(id));
+        if let Some(own) = self.record(txn, &own_key)?.filter(|own| own.dot > theirs.dot && !own.increments.is_empty())
+        {
+            for (row, _) in &own.increments {
+                // Writers take the row's lock first, so the two could wait for each other; the store then ends one.
+                if !self.lock(txn, row, wait).await? {
+                    return Ok(false);
+                }
+            }
+            for (row, increment) in &own.increments {
+                self.take_back(txn, row, increment).await?;
+            }
+            let struck = Record { increments: vec![], ..own };
+            txn.put(&self.space, &self.record_key(Kind::Request, &own_key), &encode(&struck)?)?;
+        }
+        if self.record(txn, key)?.is_none() {
+            // Only the site that made them can take them back.
+            let known = Record { increments: vec![], ..theirs };
+            txn.put(&self.space, &self.record_key(Kind::Request, key), &encode(&known)?)?;
+        }
+        Ok(true)
+    }
+
+    async fn take_back(&self, txn: &Txn, key: &[u8], increment: &Increment) -> Result<()> {
+        let (rules, (mut version, old)) = (self.rules()?, self.version(txn, key)?);
+        let Some(row) = version.without(rules, increment) else { return Ok(()) };
+        version.write(rules, self.writer(txn)?, Some(row))?;
+        self.put_version(txn, key, Before::Row, &version, true)?;
+        self.show(txn, old, version.shown(rules)).await?;
+        self.log_own(txn, Kind::Row, key)
+    }
+
+    fn own_record(&self, id: &[u8]) -> Vec<u8> {
+        [id, &self.fragment.to_be_bytes(), &self.site.0.to_be_bytes()].concat()
+    }
+
+    fn record(&self, txn: &Txn, key: &[u8]) -> Result<Option<Record>> {
+        txn.latest(&self.space, &self.record_key(Kind::Request, key))?
+            .map(|stored| decode(stored.payload()))
+            .transpose()
+    }
+}

@@ -1,0 +1,150 @@
+//! A transfer, at the copy that sends it.
+//!
+//! Invariant: all of it is read from one snapshot, and has the state of everything that the snapshot's clock covers and the receiver's does not. A row that was changed
+//! many times goes once.
+
+use super::{LeaderlessCopy, ROWS, TOMBSTONES, encode, log_entry, prefixed, requests};
+use crate::kv::View;
+use atoll_model::leaderless::{Asked, Clock, Head, Item, Kind, Piece, Role, Shape};
+use atoll_model::{Error, ErrorKind, Result, SiteId};
+use std::collections::BTreeMap;
+
+/// A piece ends when it has so many bytes, or items.
+const PIECE_BYTES: usize = 1 << 20;
+const PIECE_ITEMS: usize = 2000;
+
+/// Bytes of keys that are gathered from the log to leave out repetitions. Beyond that a row may go again.
+const GATHERED_BYTES: usize = 16 << 20;
+
+/// What the memory of a gathered key is taken for, beside its bytes.
+const KEY_OVERHEAD: usize = 96;
+
+/// What has changed, and by which site if that is known.
+type Keys = Box<dyn Iterator<Item = Result<(Kind, Vec<u8>, Option<SiteId>)>> + Send>;
+
+/// The pieces of a transfer.
+pub struct Transfer {
+    copy: LeaderlessCopy,
+    view: View,
+    keys: Keys,
+    gathered: BTreeMap<(Kind, Vec<u8>), Vec<SiteId>>,
+    is_over: bool,
+}
+
+impl LeaderlessCopy {
+    /// Whether another copy has a commit of this site's that the site itself does not have: its disk has gone back.
+    ///
+    /// To compare positions is not enough: after one more write this one's is ahead again.
+    ///
+    /// # Errors
+    /// Those of reading.
+    pub fn has_lost(&self, theirs: &Clock) -> Result<bool> {
+        let (view, position) = (self.view(), theirs.get(self.site));
+        if position <= self.standing_in(&view)?.logged_since.get(self.site) {
+            return Ok(false);
+        }
+        Ok(self.log(&view, self.site, position, position, false).next().transpose()?.is_none())
+    }
+
+    /// Begins a transfer. `None`: the receiver lacks deletions that are forgotten here, so it has gone back and has to begin anew.
+    ///
+    /// # Errors
+    /// `SiteUnavailable`: this copy does not have what it takes; `SerializationFailure` while the table's definition changes.
+    pub fn send(&self, asked: &Asked) -> Result<Option<(Head, Transfer)>> {
+        let (view, shape) = (self.view(), Shape::of(self.codec.table()));
+        self.check_shape(&view, shape)?;
+        let standing = self.standing_in(&view)?;
+        let since = match asked {
+            Asked::Since(clock) if !clock.covers(&standing.floor) => return Ok(None),
+            Asked::Since(clock) => Some(clock).filter(|clock| clock.covers(&standing.logged_since)),
+            Asked::Log => Some(&standing.logged_since),
+            Asked::Everything => None,
+        };
+        if standing.role == Role::Void || (standing.role == Role::StandIn && since.is_none()) {
+            let message = format!("a copy of table \"{}\" is not whole", self.codec.table().name);
+            return Err(Error::new(ErrorKind::SiteUnavailable, message));
+        }
+        let keys = match since {
+            Some(since) => self.logged(&view, since, &standing.clock),
+            None => self.everything(&view),
+        };
+        let head = Head { is_whole: since.is_none(), standing, shape };
+        Ok(Some((head, Transfer { copy: self.clone(), view, keys, gathered: BTreeMap::new(), is_over: false })))
+    }
+
+    fn logged(&self, view: &View, since: &Clock, until: &Clock) -> Keys {
+        let of = |(origin, until): (SiteId, u64)| {
+            self.log(view, origin, since.get(origin) + 1, until, false).map(move |entry| {
+                let (key, _) = entry?;
+                log_entry(&key).map(|(_, kind, key)| (kind, key.to_vec(), Some(origin)))
+            })
+        };
+        let behind = until.iter().filter(|(origin, until)| since.get(*origin) < *until);
+        Box::new(behind.map(of).collect::<Vec<_>>().into_iter().flatten())
+    }
+
+    fn everything(&self, view: &View) -> Keys {
+        let all = |kind: Kind, prefix: Vec<u8>| {
+            prefixed(view, &prefix).map(move |entry| entry.map(|(key, _)| (kind, key[prefix.len()..].to_vec(), None)))
+        };
+        let rows = all(Kind::Row, self.key(ROWS, &[])).chain(all(Kind::Row, self.key(TOMBSTONES, &[])));
+        let fragment = Some(self.fragment);
+        let requests = all(Kind::Request, self.record_key(Kind::Request, &[]))
+            .filter(move |entry| entry.as_ref().map_or(true, |(_, key, _)| requests::fragment_of(key) == fragment));
+        Box::new(rows.chain(requests).chain(all(Kind::Loss, self.record_key(Kind::Loss, &[]))))
+    }
+}
+
+impl Transfer {
+    fn gather(&mut self) -> Result<()> {
+        let mut bytes = 0;
+        while bytes < GATHERED_BYTES
+            && let Some((kind, key, origin)) = self.keys.next().transpose()?
+        {
+            let size = key.len() + KEY_OVERHEAD;
+            let origins = self.gathered.entry((kind, key)).or_insert_with(|| {
+                bytes += size;
+                vec![]
+            });
+            // The log is read origin by origin.
+            origins.extend(origin.filter(|origin| origins.last() != Some(origin)));
+        }
+        Ok(())
+    }
+
+    /// `None`: it is forgotten, so all copies have it.
+    fn state(&self, kind: Kind, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        if kind != Kind::Row {
+            return Ok(self.view.get(&self.copy.record_key(kind, key))?.map(|stored| stored.payload().to_vec()));
+        }
+        self.copy.encoded(|key| self.view.get(key), key)?.map(|(version, _)| encode(&version)).transpose()
+    }
+
+    fn piece(&mut self) -> Result<Piece> {
+        let (mut piece, mut bytes) = (Piece::default(), 0);
+        while bytes < PIECE_BYTES && piece.items.len() < PIECE_ITEMS {
+            if self.gathered.is_empty() {
+                self.gather()?;
+            }
+            let Some(((kind, key), origins)) = self.gathered.pop_first() else {
+                piece.is_last = true;
+                break;
+            };
+            if let Some(state) = self.state(kind, &key)? {
+                bytes += key.len() + state.len();
+                piece.items.push(Item { kind, key, origins, state });
+            }
+        }
+        Ok(piece)
+    }
+}
+
+impl Iterator for Transfer {
+    type Item = Result<Piece>;
+
+    fn next(&mut self) -> Option<Result<Piece>> {
+        let piece = (!self.is_over).then(|| self.piece())?;
+        self.is_over = piece.as_ref().map_or(true, |piece| piece.is_last);
+        Some(piece)
+    }
+}
