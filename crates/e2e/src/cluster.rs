@@ -54,8 +54,16 @@ impl Node {
         String::from_utf8_lossy(log.get(self.begins as usize..).unwrap_or_default()).into_owned()
     }
 
+    /// Its data directory.
+    pub fn data(&self) -> PathBuf {
+        self.directory.join("data")
+    }
+
     /// Does something where the node is.
-    fn within<T: Send>(&self, does: impl FnOnce() -> T + Send) -> io::Result<T> {
+    ///
+    /// # Errors
+    /// When the system refuses to go there.
+    pub fn within<T: Send>(&self, does: impl FnOnce() -> T + Send) -> io::Result<T> {
         match &self.place {
             Some(place) => place.within(does),
             None => Ok(does()),
@@ -250,7 +258,7 @@ impl Cluster {
         let mut command = earlier.map_or_else(atoll_command, |program| command_of(program.into()))?;
         command.args(["serve", "--node-id", &id.to_string(), "--cluster-addr", &node.peers.to_string()]);
         command.args(["--sql-addr", &node.sql.to_string(), "--http-addr", &node.http.to_string()]);
-        command.env("ATOLL_DATA", node.directory.join("data"));
+        command.env("ATOLL_DATA", node.data());
         if id != 1 && node.settings.iter().all(|(name, _)| *name != SPARE) {
             command.env("ATOLL_JOIN", first.to_string());
         }
@@ -276,7 +284,7 @@ impl Cluster {
     /// When it does not.
     pub fn begin_anew(&mut self, id: usize) -> io::Result<()> {
         self.kill(id);
-        std::fs::remove_dir_all(self.node(id).directory.join("data"))?;
+        std::fs::remove_dir_all(self.node(id).data())?;
         self.launch(id)?;
         self.each_has_a_site()?;
         self.answers(id)
@@ -425,6 +433,22 @@ impl Cluster {
     pub fn logs(&self) -> String {
         self.nodes.iter().map(|node| format!("--- node {}\n{}\n", node.id, tail(&node.log()))).collect()
     }
+}
+
+/// Has a process take the time for another: so much later, or earlier.
+///
+/// # Errors
+/// When faketime is not installed.
+pub fn clock(off: &str) -> io::Result<Settings> {
+    if Command::new("faketime").arg("--version").output().is_err() {
+        return Err(io::Error::other("there is no faketime; scripts/test installs it"));
+    }
+    Ok(vec![
+        ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketime.so.1".to_owned()),
+        ("FAKETIME", off.to_owned()),
+        // Clocks that only measure are right.
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+    ])
 }
 
 /// Makes the certificate by which the other nodes know one at a host, for one day from the time that `atoll cert` has with its own settings. Those that

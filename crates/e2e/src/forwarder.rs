@@ -22,6 +22,9 @@ struct Way {
     last: Option<&'static str>,
     /// What ends the one connection that says it next, and whether the server hears it.
     fatal: Option<(&'static str, bool)>,
+    /// Answers that are lost now and then: what they say, how many of a hundred, and what chooses them.
+    lossy: Option<(&'static str, usize, Rng)>,
+    swallowed: usize,
     is_silent: bool,
     open: Vec<TcpStream>,
 }
@@ -33,7 +36,8 @@ impl Forwarder {
     /// When no port is free.
     pub fn to(target: SocketAddr) -> io::Result<Forwarder> {
         let listener = TcpListener::bind(loopback(0))?;
-        let way = Way { target: Some(target), last: None, fatal: None, is_silent: false, open: vec![] };
+        let (target, open) = (Some(target), vec![]);
+        let way = Way { target, last: None, fatal: None, lossy: None, swallowed: 0, is_silent: false, open };
         let forwarder = Forwarder { address: listener.local_addr()?, way: Arc::new(Mutex::new(way)) };
         let this = forwarder.clone();
         std::thread::spawn(move || {
@@ -73,6 +77,16 @@ impl Forwarder {
     /// Ends the one connection that says this next, with no answer. `is_heard`: whether the server gets it.
     pub fn end_one_at(&self, words: &'static str, is_heard: bool) {
         self.way().fatal = Some((words, is_heard));
+    }
+
+    /// Of a hundred answers that say this, so many do not arrive: their connections end instead.
+    pub fn swallow(&self, words: &'static str, percent: usize, rng: Rng) {
+        self.way().lossy = Some((words, percent, rng));
+    }
+
+    /// How many did not.
+    pub fn swallowed(&self) -> usize {
+        self.way().swallowed
     }
 
     /// Ends one of the open connections, whatever it is doing.
@@ -133,8 +147,13 @@ impl Forwarder {
                 length => &chunk[..length],
             };
             self.await_sound();
-            let says = |words: &str| asks && said.windows(words.len()).any(|part| part == words.as_bytes());
+            let has = |words: &str| said.windows(words.len()).any(|part| part == words.as_bytes());
+            let says = |words: &str| asks && has(words);
             let mut way = self.way();
+            if !asks && way.lossy.as_mut().is_some_and(|(words, percent, rng)| has(words) && rng.chance(*percent)) {
+                way.swallowed += 1;
+                return Ok(());
+            }
             if way.last.is_some_and(says) {
                 way.turn(None);
                 return Ok(());

@@ -89,6 +89,8 @@ pub struct Client {
     key: Option<(i32, i32)>,
     address: SocketAddr,
     advice: String,
+    constraint: Option<String>,
+    notices: Vec<String>,
 }
 
 impl Client {
@@ -105,6 +107,8 @@ impl Client {
             key: None,
             address,
             advice: String::new(),
+            constraint: None,
+            notices: vec![],
         };
         let parameters = [("user", user), ("database", database), ("client_encoding", "UTF8")];
         frontend::startup_message(parameters, &mut client.output)?;
@@ -126,6 +130,16 @@ impl Client {
     /// The detail and the hint of the last refusal.
     pub fn advice(&self) -> &str {
         &self.advice
+    }
+
+    /// The constraint that the last refusal has named.
+    pub fn constraint(&self) -> Option<&str> {
+        self.constraint.as_deref()
+    }
+
+    /// The messages of the notices that came with the last answer.
+    pub fn notices(&self) -> &[String] {
+        &self.notices
     }
 
     /// Runs one statement (with the simple protocol, more; the last answer is returned).
@@ -256,6 +270,7 @@ impl Client {
     fn collect(&mut self) -> Result<Reply, Error> {
         let mut reply = Reply::default();
         let mut error = None;
+        self.notices.clear();
         loop {
             let message = match self.receive() {
                 Ok(message) => message,
@@ -279,6 +294,10 @@ impl Client {
                 backend::Message::CommandComplete(body) => reply.tag = body.tag()?.to_string(),
                 backend::Message::BackendKeyData(body) => self.key = Some((body.process_id(), body.secret_key())),
                 backend::Message::ErrorResponse(body) => error = Some(self.refusal(&body)?),
+                backend::Message::NoticeResponse(body) => {
+                    let message = body.fields().find(|field| Ok(field.type_() == b'M'))?;
+                    self.notices.extend(message.map(|field| String::from_utf8_lossy(field.value_bytes()).into_owned()));
+                }
                 // Not what this call is for: end the copy, so that the server can say so.
                 backend::Message::CopyInResponse(_) => {
                     frontend::copy_fail("not expected", &mut self.output)?;
@@ -296,12 +315,14 @@ impl Client {
     fn refusal(&mut self, body: &backend::ErrorResponseBody) -> io::Result<Error> {
         let (mut sqlstate, mut message) = (String::new(), String::new());
         self.advice.clear();
+        self.constraint = None;
         let mut fields = body.fields();
         while let Some(field) = fields.next()? {
             let value = || String::from_utf8_lossy(field.value_bytes()).into_owned();
             match field.type_() {
                 b'C' => sqlstate = value(),
                 b'M' => message = value(),
+                b'n' => self.constraint = Some(value()),
                 b'D' | b'H' => self.advice += &(value() + "\n"),
                 _ => {}
             }

@@ -31,7 +31,7 @@ pub trait Worker: Send {
 }
 
 /// Whether a commit that has failed like this may have happened.
-fn is_unknown(error: &Error) -> bool {
+pub fn is_unknown(error: &Error) -> bool {
     error.sqlstate().is_none_or(|sqlstate| sqlstate == "40003" || sqlstate.starts_with("57P"))
 }
 

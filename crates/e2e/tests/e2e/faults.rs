@@ -1,7 +1,7 @@
 //! One node of a cluster is wrong: it says what is wrong and what to do, and the others go on.
 
 use atoll_e2e::bank::{Teller, open_at_nodes, settle};
-use atoll_e2e::cluster::{Cluster, Settings, certify};
+use atoll_e2e::cluster::{Cluster, Settings, certify, clock};
 use atoll_e2e::disk::SmallDisk;
 use atoll_e2e::proxy::Proxy;
 use atoll_e2e::rng::Rng;
@@ -9,7 +9,6 @@ use atoll_e2e::server::Server;
 use atoll_e2e::wire::{Client, Error};
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -152,19 +151,6 @@ fn a_node_whose_certificate_has_expired_says_so() -> TestResult {
         Ok(())
     })?;
     meanwhile(&mut cluster, &[1, 2, 3], |_| Ok(()))
-}
-
-/// Has a process take the time for another: so much later, or earlier.
-fn clock(off: &str) -> TestResult<Settings> {
-    if Command::new("faketime").arg("--version").output().is_err() {
-        return Err("there is no faketime; scripts/test installs it".into());
-    }
-    Ok(vec![
-        ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketime.so.1".to_owned()),
-        ("FAKETIME", off.to_owned()),
-        // Clocks that only measure are right.
-        ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
-    ])
 }
 
 #[test]

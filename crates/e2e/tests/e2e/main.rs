@@ -23,6 +23,7 @@ mod implicit_blocks;
 mod isolation;
 mod kafka;
 mod layering;
+mod leaderless;
 mod load;
 mod monitoring;
 mod privileges;

@@ -1,0 +1,65 @@
+//! The nodes' clocks are wrong: that of node 2 by an hour, that of node 3 by a year and then by an hour.
+
+use super::{Bed, NODES};
+use crate::leaderless::{NOTHING, THREE, tombstones};
+use atoll_e2e::asking::run;
+use atoll_e2e::cluster::{Cluster, clock};
+
+/// Two nodes insert a row without knowing of each other, in this order. The one whose row stays.
+fn race(bed: &Bed, key: usize, [first, second]: [usize; 2]) -> Vec<String> {
+    let (mut client, _) = bed.done(first, &format!("BEGIN; INSERT INTO t VALUES ({key}, {first})"));
+    bed.run(second, &format!("INSERT INTO t VALUES ({key}, {second})"));
+    run(&mut client, "COMMIT");
+    bed.settle("t");
+    bed.run(first, &format!("SELECT writer FROM t WHERE id = {key}"))
+}
+
+#[test]
+fn time_decides_only_between_strangers() -> std::io::Result<()> {
+    let clocks = [vec![], clock("-1h")?, clock("+365d")?];
+    let bed = Bed::of(Cluster::start_with(NODES.len(), &|node| clocks[node.id - 1].clone()));
+    let set_clock = |settings| {
+        bed.kill(3);
+        bed.cluster_mut().set(3, settings);
+        bed.restart(3);
+    };
+    bed.run(1, &format!("CREATE TABLE t (id int PRIMARY KEY, writer int) WITH ({THREE})"));
+    bed.run(1, "INSERT INTO t VALUES (0, 1)");
+    bed.shows(&NODES, "SELECT * FROM t", &["0,1"]);
+    for sql in ["INSERT INTO t VALUES (1, 3)", "UPDATE t SET writer = 3", "DELETE FROM t"] {
+        assert_eq!(bed.refused(3, sql), "55000", "{sql}");
+    }
+    // Nor in the first moment after its start.
+    set_clock(clocks[2].clone());
+    assert_eq!(bed.refused(3, "DELETE FROM t"), "55000");
+    bed.run(3, "INSERT INTO only_at_3 VALUES (1); DELETE FROM only_at_3");
+    bed.run(2, "UPDATE t SET writer = 2");
+    bed.shows(&NODES, "SELECT * FROM t", &["0,2"]);
+
+    // Nothing of that year stays with it.
+    set_clock(vec![]);
+    bed.await_all();
+    assert_eq!(race(&bed, 1, [3, 1]), ["1"]);
+    assert_eq!(race(&bed, 2, [1, 3]), ["3"]);
+
+    set_clock(clock("+1h")?);
+    bed.await_all();
+    assert_eq!(race(&bed, 3, [3, 2]), ["3"]);
+    for id in [3, 2, 1, 3, 1, 2] {
+        bed.run(id, &format!("UPDATE t SET writer = {id}"));
+        bed.ends_with("t", "SELECT DISTINCT writer FROM t", &[id.to_string()]);
+    }
+    // The slow one inserts what the fast one has deleted: while the tombstone is there, and when it is forgotten.
+    for is_forgotten in [false, true] {
+        bed.run(3, "DELETE FROM t");
+        bed.shows(&[2], "SELECT * FROM t", &NOTHING);
+        if is_forgotten {
+            bed.shows(&[2], &format!("SELECT * FROM ({}) AS t WHERE site = 'node2'", tombstones("t")), &NOTHING);
+        }
+        bed.run(2, "INSERT INTO t VALUES (0, 2)");
+        bed.ends_with("t", "SELECT * FROM t", &["0,2"]);
+    }
+    let lost = bed.run(1, "SELECT key ->> 'id', site FROM atoll.lost_updates ORDER BY 1");
+    assert_eq!(lost, ["1,node3", "2,main", "3,node2"]);
+    Ok(())
+}

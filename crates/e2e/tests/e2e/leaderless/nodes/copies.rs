@@ -1,0 +1,95 @@
+//! Copies that are new, and a copy that has forgotten what it wrote.
+
+use super::workers::Adder;
+use super::{Bed, NODES};
+use crate::leaderless::{NOTHING, THREE, tombstones};
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::workload::{Load, Worker};
+use std::io;
+use std::process::Command;
+
+#[test]
+fn a_copy_moves_while_it_is_written() {
+    let bed = Bed::of(Cluster::start(NODES.len()));
+    let options = "sites = 'main, node2', replication = 'leaderless', conflict = 'crdt'";
+    bed.run(1, &format!("CREATE TABLE sums (id int PRIMARY KEY, n counter, note text) WITH ({options})"));
+    bed.run(1, "CREATE INDEX ON sums (note)");
+    bed.run(2, "INSERT INTO sums SELECT g, 0, 'note ' || g FROM generate_series(0, 2999) g");
+    bed.run(2, "DELETE FROM sums WHERE id >= 2000");
+    let once = "SET atoll.request_id = 'once'; UPDATE sums SET n = n + 1 WHERE id = 1000";
+    bed.run(2, once);
+    bed.settle("sums");
+
+    let mut adders = NODES.map(Adder::new);
+    let workers = adders.iter_mut().map(|adder| adder as &mut dyn Worker).collect();
+    let mut wrong = Load::during(workers, &|at| bed.connect(NODES[at]), |load| {
+        // In the end a site has a copy again that has had one before, and shares in its counters.
+        for (from, to) in [("node2", "node3"), ("main", "node2")] {
+            let sql = format!("MOVE FRAGMENT sums FROM {from} TO {to}");
+            // The old copy has to be removed first.
+            bed.attempt(1, &sql, |error| error.sqlstate() == Some("55000")).1.expect("it moves");
+            load.goes_on();
+        }
+    });
+    bed.settle("sums");
+    wrong.extend(Adder::audit(&bed, &adders));
+    assert_eq!(wrong, NOTHING);
+    let copies = "SELECT site, role FROM atoll.leaderless_copies ORDER BY 1";
+    bed.shows(&[1], copies, &["node2,natural", "node3,natural"]);
+    bed.ends_with("sums", "SELECT count(*) FROM sums", &["2000"]);
+    bed.ends_with("sums", "SELECT id, n FROM sums WHERE note = 'note 1000'", &["1000,1"]);
+    assert_eq!(bed.refused(3, once), "23505");
+    // Nobody waits for the copies that are gone.
+    bed.run(3, "DELETE FROM sums WHERE id >= 1000");
+    bed.settle("sums");
+    bed.shows(&[1], &tombstones("sums"), &NOTHING);
+}
+
+#[test]
+fn a_node_is_lost_for_good() {
+    // Without tables that only one node has, which would keep it from being removed.
+    let bed = Bed(Cluster::start(NODES.len()).into());
+    let options = "sites = 'node2, node3', replication = 'leaderless', conflict = 'crdt'";
+    bed.run(1, &format!("CREATE TABLE t (id int PRIMARY KEY, n counter) WITH ({options})"));
+    bed.run(3, "INSERT INTO t SELECT g, 1 FROM generate_series(1, 100) g");
+    bed.settle("t");
+    bed.kill(3);
+    bed.shows(&[1], "SELECT node FROM atoll.nodes WHERE state <> 'alive'", &["3"]);
+    bed.run(2, "DELETE FROM t WHERE id > 90");
+    bed.run(1, "REMOVE NODE 3");
+    bed.shows(&[1], "SELECT site FROM atoll.leaderless_copies ORDER BY 1", &["main", "node2"]);
+    bed.run(1, "UPDATE t SET n = n + 1");
+    bed.settle("t");
+    bed.shows(&[1, 2], "SELECT count(*), sum(n) FROM t", &["90,180"]);
+    bed.shows(&[1], &tombstones("t"), &NOTHING);
+}
+
+#[test]
+fn a_node_comes_back_from_an_old_backup() -> io::Result<()> {
+    const ALL: &str = "SELECT * FROM t ORDER BY id";
+    let bed = Bed::of(Cluster::start(NODES.len()));
+    let data = bed.cluster().node(3).data();
+    let backup = data.with_file_name("backup");
+    bed.run(1, &format!("CREATE TABLE t (id int PRIMARY KEY, n counter) WITH ({THREE}, conflict = 'crdt')"));
+    bed.run(3, "INSERT INTO t VALUES (1, 1), (2, 1), (3, 1)");
+    bed.settle("t");
+    bed.kill(3);
+    assert!(Command::new("cp").arg("-a").args([&data, &backup]).status()?.success());
+    bed.restart(3);
+
+    bed.run(3, "UPDATE t SET n = n + 10 WHERE id = 1; DELETE FROM t WHERE id = 2; INSERT INTO t VALUES (4, 10)");
+    bed.run(1, "DELETE FROM t WHERE id = 3");
+    bed.ends_with("t", ALL, &["1,11", "4,10"]);
+    // No tombstone is left to tell the backup that its rows are dead.
+    bed.shows(&[1], &tombstones("t"), &NOTHING);
+    bed.kill(3);
+    std::fs::remove_dir_all(&data)?;
+    std::fs::rename(&backup, &data)?;
+    bed.restart(3);
+
+    // As early as it can: its share of the counter is an old one, and one write puts its position ahead of those that it has forgotten.
+    bed.run(3, "UPDATE t SET n = n + 100 WHERE id = 1; INSERT INTO t VALUES (5, 100)");
+    bed.shows(&NODES, ALL, &["1,111", "4,10", "5,100"]);
+    bed.ends_with("t", ALL, &["1,111", "4,10", "5,100"]);
+    Ok(())
+}

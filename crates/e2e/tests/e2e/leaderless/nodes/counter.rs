@@ -1,0 +1,152 @@
+//! A counter is exact although answers are lost and nodes are cut off: a client that has no answer tries again at the next node, under the same
+//! request id.
+//!
+//! `ATOLL_LEADERLESS_INCREMENTS` says how many there are.
+
+use super::{Bed, NODES, variable};
+use crate::leaderless::THREE;
+use atoll_e2e::bank::{is_interrupted, is_transient};
+use atoll_e2e::cluster::PATIENCE;
+use atoll_e2e::forwarder::Forwarder;
+use atoll_e2e::network::Network;
+use atoll_e2e::rng::Rng;
+use atoll_e2e::server::Server as _;
+use atoll_e2e::wire::{Client, Error};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::time::{Duration, Instant};
+
+const CLIENTS: usize = 6;
+/// Of a hundred answers, so many are lost.
+const SWALLOWED: usize = 5;
+
+/// What the clients share.
+struct Shop<'a> {
+    bed: &'a Bed,
+    /// The way to each node.
+    ways: [Forwarder; NODES.len()],
+    /// So many increments may be begun by now, so that some are left for each fault.
+    allowed: AtomicUsize,
+    begun: AtomicUsize,
+    done: AtomicUsize,
+    /// Attempts that were told that an earlier one has counted.
+    recognized: AtomicUsize,
+    is_closed: AtomicBool,
+}
+
+impl Shop<'_> {
+    fn connect(&self, at: usize) -> Result<Client, Error> {
+        let connect = || Client::connect(self.ways[at].address(), "atoll", "atoll");
+        let client = self.bed.cluster().node(NODES[at]).within(connect)??;
+        // An attempt that is given up may still count, later.
+        client.set_timeout(Duration::from_secs(2))?;
+        Ok(client)
+    }
+
+    fn attempt(&self, client: &mut Client, request: usize) -> Result<(), Error> {
+        client.query(&format!("SET atoll.request_id = 'request-{request}'"))?;
+        match client.query("UPDATE hits SET n = n + 1 WHERE id = 1") {
+            Err(error) if error.sqlstate() == Some("23505") && client.constraint() == Some("atoll_request_id") => {
+                self.recognized.fetch_add(1, SeqCst);
+                Ok(())
+            }
+            outcome => outcome.map(|reply| assert_eq!(reply.tag, "UPDATE 1")),
+        }
+    }
+
+    /// One client, which goes from node to node.
+    fn work(&self, first: usize) {
+        let (mut sessions, mut request) = (NODES.map(|_| None), None);
+        let may_begin = |begun| (begun < self.allowed.load(SeqCst)).then_some(begun + 1);
+        for at in (first..).map(|turn| turn % NODES.len()).take_while(|_| !self.is_closed.load(SeqCst)) {
+            request = request.or_else(|| self.begun.fetch_update(SeqCst, SeqCst, may_begin).ok());
+            let Some(number) = request else {
+                std::thread::sleep(Duration::from_millis(5));
+                continue;
+            };
+            let session = sessions[at].take().map_or_else(|| self.connect(at), Ok);
+            match session.and_then(|mut client| self.attempt(&mut client, number).map(|()| client)) {
+                Ok(client) => {
+                    (sessions[at], request) = (Some(client), None);
+                    self.done.fetch_add(1, SeqCst);
+                }
+                Err(error) => assert!(error.sqlstate().is_none_or(|s| is_transient(s) || is_interrupted(s)), "{error}"),
+            }
+        }
+    }
+
+    /// Lets the clients do so many more, and has something happen when half of them are done.
+    fn during(&self, more: usize, happens: impl FnOnce()) {
+        let before = self.allowed.fetch_add(more, SeqCst);
+        self.await_done(before + more / 2);
+        happens();
+        self.await_done(before + more);
+    }
+
+    fn await_done(&self, count: usize) {
+        let (mut last, mut since) = (0, Instant::now());
+        while last < count {
+            let done = self.done.load(SeqCst);
+            if done > last {
+                (last, since) = (done, Instant::now());
+            }
+            assert!(since.elapsed() < PATIENCE, "nothing is done after {done} increments");
+            std::thread::sleep(Duration::from_millis(2));
+        }
+    }
+}
+
+/// Also a panic stops the clients: they would be waited for.
+struct Closing<'a>(&'a AtomicBool);
+
+impl Drop for Closing<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, SeqCst);
+    }
+}
+
+#[test]
+fn is_exact() {
+    let Some(bed) = Bed::apart() else { return };
+    let total: usize = variable("ATOLL_LEADERLESS_INCREMENTS").unwrap_or(3000);
+    bed.run(1, &format!("CREATE TABLE hits (id int PRIMARY KEY, n counter) WITH ({THREE}, conflict = 'crdt')"));
+    bed.run(1, "INSERT INTO hits VALUES (1, 0)");
+    bed.settle("hits");
+    let ways = NODES.map(|id| {
+        let cluster = bed.cluster();
+        let node = cluster.node(id);
+        let way = node.within(|| Forwarder::to(node.address())).flatten().expect("a free port");
+        way.swallow("UPDATE 1", SWALLOWED, Rng::new(id as u64));
+        way
+    });
+    let [allowed, begun, done, recognized] = Default::default();
+    let shop = &Shop { bed: &bed, ways, allowed, begun, done, recognized, is_closed: AtomicBool::new(false) };
+
+    let began = Instant::now();
+    std::thread::scope(|scope| {
+        let _closing = Closing(&shop.is_closed);
+        for first in 0..CLIENTS {
+            scope.spawn(move || shop.work(first));
+        }
+        let part = total / 5;
+        for is_coordinator in [false, true] {
+            let coordinator = bed.cluster().coordinator().expect("somebody coordinates");
+            let id = if is_coordinator { coordinator } else { coordinator % NODES.len() + 1 };
+            shop.during(part, || bed.cut_off(id));
+            bed.await_island(id);
+            shop.during(part, || bed.ways(id, Network::heal));
+            bed.await_all();
+        }
+        shop.during(total - 4 * part, || ());
+    });
+
+    let (swallowed, recognized) =
+        (shop.ways.iter().map(Forwarder::swallowed).sum::<usize>(), shop.recognized.load(SeqCst));
+    println!(
+        "{total} increments in {:.1?}: {swallowed} answers lost, {recognized} retries recognized",
+        began.elapsed()
+    );
+    assert!(swallowed * 100 > total * SWALLOWED / 2, "hardly any answer was lost");
+    assert!(recognized > 0, "no copy has recognized a retry");
+    bed.shows(&NODES, "SELECT n FROM hits", &[total.to_string()]);
+    bed.ends_with("hits", "SELECT n FROM hits", &[total.to_string()]);
+}

@@ -1,0 +1,159 @@
+//! What a leaderless table cannot be or do is refused, and leaves nothing behind.
+
+use super::{Alone, NOTHING, THREE};
+use atoll_e2e::asking::refused;
+use atoll_e2e::server::PostgreSql;
+
+/// Those of the statements that are not refused with this SQLSTATE and their word, one line each. What is not supported comes with a way out.
+fn misjudged(alone: &mut Alone, expected: &str, statements: &[(String, &str)]) -> Vec<String> {
+    let mut judge = |(sql, word): &(String, &str)| {
+        let outcome = alone.client.query(sql);
+        let advice = alone.client.advice().to_owned();
+        // So that the next one finds what this one has found.
+        alone.run("ROLLBACK");
+        alone.run("DROP TABLE IF EXISTS x");
+        let Err(error) = outcome else { return Some(format!("{sql}: not refused")) };
+        let said = format!("{error} {advice}");
+        let is_right = error.sqlstate() == Some(expected)
+            && said.to_lowercase().contains(word)
+            && (expected != "0A000" || !advice.is_empty());
+        (!is_right).then(|| format!("{sql}: {said}"))
+    };
+    statements.iter().filter_map(&mut judge).collect()
+}
+
+#[test]
+fn what_copies_could_not_keep_by_themselves() {
+    let mut alone = Alone::start();
+    alone.run("CREATE TABLE plain (id int PRIMARY KEY, t_id int) PARTITION BY HASH (id) WITH (fragments = 2)");
+    alone.run("CREATE TABLE copied (id int PRIMARY KEY) WITH (sites = 'main, node2', replication = 'all')");
+    alone.run(&format!(
+        "CREATE TABLE t (id int PRIMARY KEY, a int, b int, n counter, tags text_set) PARTITION BY HASH (id) \
+         WITH ({THREE}, fragments = 2, replicas = 3, conflict = 'crdt')"
+    ));
+    alone.run("INSERT INTO t (id, a, b) VALUES (1, 1, 2)");
+    let create = |columns: &str| format!("CREATE TABLE x ({columns}) WITH ({THREE}, conflict = 'crdt')");
+    let hashed = |columns: &str| {
+        format!("CREATE TABLE x ({columns}) PARTITION BY HASH (a) WITH ({THREE}, fragments = 2, replicas = 3)")
+    };
+    let derived = |more: &str| format!("CREATE TABLE x (id int PRIMARY KEY) WITH (colocate_on = 'id', {more})");
+    let serializable = |sql: &str| format!("BEGIN ISOLATION LEVEL SERIALIZABLE; {sql}; COMMIT");
+    let statements = [
+        (create("id int"), "primary key"),
+        (create("id int PRIMARY KEY, a int UNIQUE"), "unique"),
+        ("CREATE UNIQUE INDEX ON t (a)".into(), "unique"),
+        ("ALTER TABLE t ADD UNIQUE (a)".into(), "unique"),
+        (create("id int PRIMARY KEY, a int REFERENCES plain (id)"), "foreign key"),
+        ("ALTER TABLE t ADD FOREIGN KEY (a) REFERENCES plain (id)".into(), "foreign key"),
+        ("CREATE TABLE x (id int PRIMARY KEY REFERENCES t (id))".into(), "foreign key"),
+        ("ALTER TABLE plain ADD FOREIGN KEY (t_id) REFERENCES t (id)".into(), "foreign key"),
+        (create("id int PRIMARY KEY, a int, b int, CHECK (a < b)"), "check"),
+        ("ALTER TABLE t ADD CHECK (a < b)".into(), "check"),
+        (create("id int PRIMARY KEY, n counter CHECK (n >= 0)"), "check"),
+        ("ALTER TABLE t ADD CHECK (n >= 0)".into(), "check"),
+        ("ALTER TABLE t ADD CHECK (cardinality(tags) < 3)".into(), "check"),
+        (hashed("id int PRIMARY KEY, a int"), "key"),
+        (derived("colocate_with = 't'"), "colocate_with"),
+        (derived("colocate_with = 'plain', replication = 'leaderless'"), "colocate_with"),
+        ("UPDATE t SET id = 2 WHERE id = 1".into(), "key"),
+        ("UPDATE t SET id = id + 1".into(), "key"),
+        ("INSERT INTO t (id) VALUES (1) ON CONFLICT (id) DO UPDATE SET id = 2".into(), "key"),
+        ("SELECT * FROM t WHERE id = 1 FOR UPDATE".into(), "for update"),
+        ("SELECT * FROM t FOR SHARE".into(), "for share"),
+        (serializable("SELECT * FROM t"), "serializable"),
+        (serializable("SELECT * FROM t WHERE id = 1"), "serializable"),
+        (serializable("INSERT INTO t (id) VALUES (2)"), "serializable"),
+        ("ALTER TABLE t SET (replication = 'all')".into(), "replication"),
+        ("ALTER TABLE copied SET (replication = 'leaderless')".into(), "replication"),
+        ("ALTER TABLE t SET (conflict = 'lww')".into(), "conflict"),
+    ];
+    assert_eq!(misjudged(&mut alone, "0A000", &statements), NOTHING);
+    assert_eq!(alone.rows("SELECT * FROM t"), ["1,1,2,0,{}"]);
+    assert_eq!(alone.rows("SELECT count(*) FROM atoll.indexes"), ["0"]);
+
+    // What one value decides holds after any merge.
+    alone.run("ALTER TABLE t ADD CHECK (a > 0)");
+    assert_eq!(alone.refused("UPDATE t SET a = 0"), "23514");
+    alone.run(&hashed("id int, a int, PRIMARY KEY (id, a)"));
+}
+
+#[test]
+fn options_that_make_no_sense() {
+    let mut alone = Alone::start();
+    alone.run(&format!("CREATE TABLE t (id int PRIMARY KEY) WITH ({THREE})"));
+    let options = [
+        ("write_quorum = 4", "write_quorum"),
+        ("write_quorum = 0", "write_quorum"),
+        ("write_quorum = -1", "write_quorum"),
+        ("write_quorum = 'most'", "write_quorum"),
+        ("write_quorum = 257", "write_quorum"),
+        ("read_quorum = 4", "read_quorum"),
+        ("read_quorum = 0", "read_quorum"),
+        ("sloppy_quorum = 'perhaps'", "sloppy_quorum"),
+        ("topology = 'torus'", "torus"),
+        ("topology = ''", "topology"),
+        ("topology = 'main ->'", "topology"),
+        // Nothing leads back; nothing leads to the third.
+        ("topology = 'main -> node2, node2 -> node3'", "topology"),
+        ("topology = 'main -> node2, node2 -> main'", "topology"),
+    ];
+    let create = |options: &str| format!("CREATE TABLE x (id int PRIMARY KEY) WITH ({options})");
+    let both = |(option, word)| {
+        [(create(&format!("{THREE}, {option}")), word), (format!("ALTER TABLE t SET ({option})"), word)]
+    };
+    let mut statements = options.map(both).concat();
+    statements.extend([
+        (create(&format!("{THREE}, conflict = 'coin'")), "coin"),
+        (create("sites = 'main, node2', replication = 'all', write_quorum = 1"), "write_quorum"),
+        (create("conflict = 'crdt'"), "conflict"),
+    ]);
+    assert_eq!(misjudged(&mut alone, "22023", &statements), NOTHING);
+    let (_, message) = refused(&mut alone.client, &create(&format!("{THREE}, topology = 'main -> nowhere'")));
+    assert!(message.contains("nowhere"), "{message}");
+    alone.run("INSERT INTO t VALUES (1)");
+    alone.settle("t");
+}
+
+#[test]
+fn counters_and_sets_where_nothing_adds_them_up() {
+    let mut alone = Alone::start();
+    alone.run(&format!("CREATE TABLE t (id int PRIMARY KEY) WITH ({THREE})"));
+    for kind in ["counter", "text_set"] {
+        for sql in [
+            format!("CREATE TABLE x (id int PRIMARY KEY, c {kind})"),
+            format!("CREATE TABLE x (id int PRIMARY KEY, c {kind}) WITH ({THREE})"),
+            format!("CREATE TABLE x (id int PRIMARY KEY, c {kind}) WITH ({THREE}, conflict = 'vector')"),
+            format!("ALTER TABLE t ADD COLUMN c {kind}"),
+        ] {
+            let (_, message) = refused(&mut alone.client, &sql);
+            let said = message + alone.client.advice();
+            assert!(said.contains("crdt"), "{sql}: {said}");
+        }
+        let keyed = format!("CREATE TABLE x (c {kind} PRIMARY KEY) WITH ({THREE}, conflict = 'crdt')");
+        let (_, message) = refused(&mut alone.client, &keyed);
+        assert!(message.contains("key"), "{keyed}: {message}");
+    }
+}
+
+#[test]
+fn settings_that_make_no_sense() {
+    let mut alone = Alone::start();
+    let statements = [
+        (format!("SET atoll.request_id = '{}'", "é".repeat(128)), "request_id"),
+        ("SET atoll.session_clock = 'half past three'".into(), "session_clock"),
+        ("SET atoll.report_writes = 'loudly'".into(), "report_writes"),
+    ];
+    assert_eq!(misjudged(&mut alone, "22023", &statements), NOTHING);
+    alone.run(&format!("SET atoll.request_id = '{}'", "x".repeat(255)));
+    assert_eq!(alone.refused("SET atoll.last_write = 'natural=3 hinted=0'"), "55P02");
+}
+
+#[test]
+fn copies_at_postgresql() {
+    let (mut alone, postgresql) = (Alone::start(), PostgreSql::start());
+    alone.run(&format!("CREATE SITE far ENGINE postgres OPTIONS (url '{}')", postgresql.url()));
+    alone.run("CREATE TABLE t (id int PRIMARY KEY) WITH (sites = 'main, node2', replication = 'leaderless')");
+    let create = "CREATE TABLE x (id int PRIMARY KEY) WITH (sites = 'main, far', replication = 'leaderless')";
+    let statements = [(create.into(), "far"), ("MOVE FRAGMENT t FROM node2 TO far".into(), "far")];
+    assert_eq!(misjudged(&mut alone, "0A000", &statements), NOTHING);
+}
