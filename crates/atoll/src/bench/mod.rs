@@ -10,12 +10,14 @@ mod everyday;
 mod halves;
 mod http;
 mod kafka;
+mod leaderless;
 mod nodes;
 mod pgbench;
 mod quorum;
 mod report;
 mod servers;
 mod sites;
+mod three;
 mod tpcb;
 mod tpch;
 mod watching;
@@ -57,6 +59,12 @@ pub struct BenchArgs {
     /// The program etcd; without one, `quorum` has no figures of it
     #[arg(long, default_value = "etcd", value_name = "PROGRAM")]
     etcd: PathBuf,
+    /// The program garage, built with K2V; without one, `leaderless` has no figures of it
+    #[arg(long, default_value = "garage", value_name = "PROGRAM")]
+    garage: PathBuf,
+    /// For how long `leaderless` keeps a node down
+    #[arg(long, default_value_t = 60, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    outage_seconds: u32,
 }
 
 /// A benchmark.
@@ -86,6 +94,8 @@ enum What {
     Nodes,
     /// Replica groups: writes beside etcd, the time without service after a crash, Cabinet beside majority
     Quorum,
+    /// Leaderless tables: a write beside a plain table's and Garage's, YCSB, catching up after an outage
+    Leaderless,
 }
 
 /// Why there are no figures.
@@ -171,6 +181,7 @@ async fn measure(args: &BenchArgs) -> Result<bool, BenchError> {
             What::Sites => sites::run(&pgbench, args.copy_scale).await,
             What::Nodes => nodes::run(&atoll, &pgbench).await.map(Vec::from),
             What::Quorum => quorum::run(&pgbench, &args.etcd).await,
+            What::Leaderless => leaderless::run(&pgbench, &args.garage, args.outage_seconds).await,
             _ => tpch::run(both, args.tpch_scale, args.rounds).await.map(|table| vec![table]),
         };
         match tables {

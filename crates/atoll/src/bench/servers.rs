@@ -48,6 +48,11 @@ impl Process {
         Ok(Self { command, child, signal, _data: data })
     }
 
+    /// Its number.
+    pub fn id(&self) -> u32 {
+        self.child.id()
+    }
+
     /// SIGKILL.
     pub fn kill(&mut self) -> io::Result<()> {
         self.child.kill()?;
@@ -194,7 +199,7 @@ impl Server {
 
     /// Its process, if it was started here.
     pub fn process(&self) -> Option<u32> {
-        self.process.as_ref().map(|process| process.child.id())
+        self.process.as_ref().map(Process::id)
     }
 
     /// The memory that its processes hold, in bytes, as far as `/proc` tells.
