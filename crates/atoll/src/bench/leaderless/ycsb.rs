@@ -91,7 +91,7 @@ impl Session {
         let update = |field| prepare(format!("UPDATE {table} SET field{field} = $2 WHERE id = $1"));
         Ok(Session {
             read: prepare(format!("SELECT * FROM {table} WHERE id = $1")).await?,
-            scan: prepare(format!("SELECT * FROM {table} WHERE id >= $1 ORDER BY id LIMIT $2")).await?,
+            scan: prepare(format!("SELECT * FROM {table} WHERE id >= $1 ORDER BY id LIMIT $2::bigint")).await?,
             insert: prepare(format!("INSERT INTO {table} VALUES ($1{})", ", $2".repeat(FIELDS))).await?,
             updates: try_join_all((0..FIELDS).map(update)).await?,
             client,
