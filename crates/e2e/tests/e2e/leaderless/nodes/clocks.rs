@@ -2,14 +2,12 @@
 
 use super::{Bed, NODES};
 use crate::leaderless::{NOTHING, THREE, tombstones};
-use atoll_e2e::asking::run;
 use atoll_e2e::cluster::{Cluster, clock};
 
 /// Two nodes insert a row without knowing of each other, in this order. The one whose row stays.
 fn race(bed: &Bed, key: usize, [first, second]: [usize; 2]) -> Vec<String> {
-    let (mut client, _) = bed.done(first, &format!("BEGIN; INSERT INTO t VALUES ({key}, {first})"));
-    bed.run(second, &format!("INSERT INTO t VALUES ({key}, {second})"));
-    run(&mut client, "COMMIT");
+    let insert = |id: usize| format!("INSERT INTO t VALUES ({key}, {id})");
+    bed.race([(first, &insert(first)), (second, &insert(second))]);
     bed.settle("t");
     bed.run(first, &format!("SELECT writer FROM t WHERE id = {key}"))
 }

@@ -11,6 +11,7 @@ mod stories;
 mod workers;
 
 use super::{NOTHING, behind, findings, until};
+use atoll_e2e::asking::run;
 use atoll_e2e::cluster::{Cluster, PATIENCE};
 use atoll_e2e::network::Network;
 use atoll_e2e::server::Server as _;
@@ -129,6 +130,14 @@ impl Bed {
         match self.attempt(id, sql, is_between_terms).1 {
             Err(Error::Sql { sqlstate, .. }) => sqlstate,
             other => panic!("at node {id}, {sql}: {other:?}"),
+        }
+    }
+
+    /// Has each of these nodes write, in this order, before any commits: so none knows of another.
+    #[track_caller]
+    fn race(&self, writes: [(usize, &str); 2]) {
+        for mut client in writes.map(|(id, sql)| self.done(id, &format!("BEGIN; {sql}")).0) {
+            run(&mut client, "COMMIT");
         }
     }
 

@@ -8,6 +8,8 @@ use atoll_e2e::cluster::Cluster;
 
 const STORIES: &[Story] = &[
     ("locks", locks),
+    ("three writers", three_writers),
+    ("long keys", long_keys),
     ("a session that wanders", wandering),
     ("definitions", definitions),
     ("privileges", privileges),
@@ -30,6 +32,48 @@ fn locks(bed: &Bed, _: &Cue) {
     bed.shows(&[3], "SELECT n FROM seats", &["1"]);
     run(&mut holder, &format!("{ADD}; COMMIT"));
     bed.ends_with("seats", "SELECT n FROM seats", &["3"]);
+}
+
+fn three_writers(bed: &Bed, _: &Cue) {
+    bed.run(1, &format!("CREATE TABLE pairs (id int PRIMARY KEY, a int, b int) WITH ({THREE})"));
+    bed.run(1, "INSERT INTO pairs VALUES (1, 0, 0)");
+    bed.settle("pairs");
+    let (mut last, _) = bed.done(3, "BEGIN");
+    let (mut first, _) = bed.done(1, "BEGIN; UPDATE pairs SET a = 1, b = 1");
+    run(&mut last, "UPDATE pairs SET b = 3");
+    bed.run(2, "UPDATE pairs SET a = 2");
+    run(&mut first, "COMMIT");
+    // The first write loses one value now, and the other one later.
+    bed.shows(&[1, 2], "SELECT a, b FROM pairs", &["2,1"]);
+    run(&mut last, "COMMIT");
+    bed.ends_with("pairs", "SELECT a, b FROM pairs", &["2,3"]);
+    let lost = "SELECT site, lost ->> 'a', lost ->> 'b' FROM atoll.lost_updates WHERE table_name = 'pairs'";
+    bed.ends_with("pairs", lost, &["main,1,1"]);
+}
+
+/// What a copy has taken, the others have to take: a merge that failed would fail for ever.
+fn long_keys(bed: &Bed, _: &Cue) {
+    bed.run(1, &format!("CREATE TABLE long (id text PRIMARY KEY, a text, b text) WITH ({THREE})"));
+    bed.run(1, "CREATE INDEX ON long (a, b)");
+    bed.run(1, "INSERT INTO long VALUES ('', '', '')");
+    bed.settle("long");
+    // Of a statement, the longest that is taken.
+    let longest = |sql: &dyn Fn(usize) -> String| {
+        let mut client = bed.session(1);
+        let is_taken = |length: &usize| {
+            let outcome = client.query(&format!("BEGIN; {}", sql(*length)));
+            run(&mut client, "ROLLBACK");
+            outcome.inspect_err(|error| assert_eq!(error.sqlstate(), Some("54000"), "{error}")).is_ok()
+        };
+        sql((1..=1 << 17).collect::<Vec<usize>>().partition_point(is_taken))
+    };
+    let [a, b] =
+        ["a", "b"].map(|column| longest(&|length| format!("UPDATE long SET {column} = repeat('x', {length})")));
+    bed.race([(1, &a), (2, &b)]);
+    bed.ends_with("long", "SELECT a = b, a > '' FROM long", &["t,t"]);
+    let insert = longest(&|length| format!("INSERT INTO long VALUES (repeat('x', {length}), random()::text)"));
+    bed.race([(1, &insert), (2, &insert)]);
+    bed.ends_with("long", "SELECT count(*) FROM long", &["2"]);
 }
 
 fn wandering(bed: &Bed, _: &Cue) {
@@ -73,9 +117,7 @@ fn definitions(bed: &Bed, _: &Cue) {
 fn privileges(bed: &Bed, _: &Cue) {
     const LOST: &str = "SELECT lost ->> 'word' FROM atoll.lost_updates WHERE table_name = 'secrets'";
     bed.run(1, &format!("CREATE TABLE secrets (id int PRIMARY KEY, word text) WITH ({THREE}); CREATE ROLE guest"));
-    let (mut first, _) = bed.done(1, "BEGIN; INSERT INTO secrets VALUES (1, 'swordfish')");
-    bed.run(2, "INSERT INTO secrets VALUES (1, 'sesame')");
-    run(&mut first, "COMMIT");
+    bed.race([(1, "INSERT INTO secrets VALUES (1, 'swordfish')"), (2, "INSERT INTO secrets VALUES (1, 'sesame')")]);
     bed.ends_with("secrets", LOST, &["swordfish"]);
     let (mut guest, _) = bed.done(3, "SET ROLE guest");
     assert_eq!(refused(&mut guest, "SELECT * FROM secrets").0, "42501");
