@@ -3,23 +3,35 @@
 use super::Rules;
 use super::version::Treatment;
 use crate::{SqlType, Value, text};
+use std::collections::BTreeMap;
 
 /// All columns but that of the siblings.
 pub(super) fn row(rules: Rules<'_>, row: &[Value]) -> String {
-    object(rules, row, rules.columns().filter(|(.., treatment)| *treatment != Treatment::Siblings).map(|(at, ..)| at))
+    let shown = rules.columns().filter(|(.., treatment)| *treatment != Treatment::Siblings).map(|(at, ..)| at);
+    object(&members(rules, row, shown))
 }
 
 pub(super) fn key(rules: Rules<'_>, row: &[Value]) -> String {
-    object(rules, row, rules.table.key_positions())
+    object(&members(rules, row, rules.table.key_positions()))
 }
 
-pub(super) fn object(rules: Rules<'_>, row: &[Value], positions: impl IntoIterator<Item = usize>) -> String {
-    let member = |at: usize| {
-        let column = &rules.table.columns[at];
-        format!("{}: {}", string(&column.name), value(&column.ty, &row[at]))
-    };
-    let object = format!("{{{}}}", positions.into_iter().map(member).collect::<Vec<_>>().join(", "));
-    // What `jsonb` cannot hold (a `json` with \u0000, or nested too deep) is kept as a string.
+pub(super) fn bytes(bytes: &[u8]) -> String {
+    value(&SqlType::Bytea, &Value::Bytea(bytes.to_vec()))
+}
+
+pub(super) fn members(
+    rules: Rules<'_>,
+    row: &[Value],
+    positions: impl IntoIterator<Item = usize>,
+) -> BTreeMap<String, String> {
+    let columns = positions.into_iter().map(|at| (&rules.table.columns[at], &row[at]));
+    columns.map(|(column, of)| (column.name.clone(), value(&column.ty, of))).collect()
+}
+
+pub(super) fn object(members: &BTreeMap<String, String>) -> String {
+    let members: Vec<String> = members.iter().map(|(name, value)| format!("{}: {value}", string(name))).collect();
+    let object = format!("{{{}}}", members.join(", "));
+    // What `jsonb` cannot hold, also within the array of siblings (a `json` with \u0000, or nested too deep), is kept as a string.
     text::normalise_jsonb(&array(std::slice::from_ref(&object)))
         .and_then(|_| text::normalise_jsonb(&object))
         .unwrap_or_else(|_| string(&object))

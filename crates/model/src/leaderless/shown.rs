@@ -8,7 +8,7 @@ use crate::{ColumnId, Conflict, Merge, Row, Value};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A write that was hidden, or some values of it, by one that did not know of it. Rows are JSON objects.
+/// A write that was hidden, or some values of it, by one that did not know of it. Rows and values are JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Loss {
     /// The write.
@@ -17,10 +17,24 @@ pub struct Loss {
     pub operation: Operation,
     /// The row's key.
     pub key: String,
-    /// The values that are discarded.
-    pub lost: Option<String>,
+    /// The values that are discarded, by their columns' names; `None`: it was a DELETE.
+    pub lost: Option<BTreeMap<String, String>>,
     /// The row that is shown.
     pub kept: Option<String>,
+}
+
+impl Loss {
+    /// Takes in what else is known to be lost of the same write.
+    pub fn join(&mut self, other: Loss) {
+        if let Some((lost, more)) = self.lost.as_mut().zip(other.lost) {
+            lost.extend(more);
+        }
+    }
+
+    /// The values that are discarded, as an object.
+    pub fn lost_values(&self) -> Option<String> {
+        self.lost.as_ref().map(json::object)
+    }
 }
 
 /// What a write did.
@@ -130,7 +144,7 @@ impl Version {
             };
             for (dot, columns) in self.hidden(rules, write, shown.as_ref()) {
                 let operation = if dot == write.life { Operation::Insert } else { Operation::Update };
-                losses.insert(dot, loss(dot, operation, Some(json::object(rules, row, columns))));
+                losses.insert(dot, loss(dot, operation, Some(json::members(rules, row, columns))));
             }
         }
         losses.into_values().collect()
@@ -157,11 +171,14 @@ impl Version {
         hidden
     }
 
-    /// The loss of what a site has written to the row, when its copy is given up. `None`: there is nothing to tell, not even the key.
-    pub fn given_up(&self, rules: Rules<'_>) -> Option<Loss> {
-        let (last, row) = (self.0.last()?, self.shown(rules)?);
-        let operation = if last.dot == last.life { Operation::Insert } else { Operation::Update };
-        let (key, lost) = (json::key(rules, &row), Some(json::row(rules, &row)));
-        Some(Loss { dot: last.dot, operation, key, lost, kept: None })
+    /// The loss of its last write, when the only copy that has it is given up. Of a row that is deleted nothing is left but `key`, the stored form of its key.
+    pub fn given_up(&self, rules: Rules<'_>, key: &[u8]) -> Option<Loss> {
+        let Write { dot, life, .. } = *self.0.last()?;
+        let Some(row) = self.shown(rules) else {
+            return Some(Loss { dot, operation: Operation::Delete, key: json::bytes(key), lost: None, kept: None });
+        };
+        let operation = if dot == life { Operation::Insert } else { Operation::Update };
+        let lost = Some(json::members(rules, &row, 0..row.len()));
+        Some(Loss { dot, operation, key: json::key(rules, &row), lost, kept: None })
     }
 }

@@ -1,1 +1,181 @@
-//! The laws of versions.
+//! The laws of versions, over histories of three copies whose clocks disagree; and what each rule shows of a conflict.
+
+use super::*;
+use crate::{
+    Catalog, CatalogCommand, Conflict, Leaderless, Merge, NewColumn, NewTable, Replication, Result, Row, SiteId,
+    SqlType, Table, Value,
+};
+use proptest::prelude::*;
+use proptest::test_runner::{Config, RngSeed};
+use std::sync::Arc;
+
+/// `(k, a, b)`, and with `crdt` a counter and a set.
+fn table(conflict: Conflict) -> Result<Arc<Table>> {
+    let column = |name: &str, ty, merge| {
+        let (name, missing) = (name.to_owned(), Value::Null);
+        NewColumn { name, ty, not_null: true, default: None, missing, identity: None, merge }
+    };
+    let mut columns: Vec<_> = ["k", "a", "b"].map(|name| column(name, SqlType::Int8, None)).into();
+    if conflict == Conflict::Crdt {
+        columns.push(column("n", SqlType::Int8, Some(Merge::Counter)));
+        columns.push(column("s", SqlType::Array(Box::new(SqlType::Text)), Some(Merge::Set)));
+    }
+    let new = NewTable {
+        primary_key: Some((None, vec!["k".into()])),
+        replication: Replication::Leaderless(Box::new(Leaderless { conflict, ..Leaderless::default() })),
+        ..NewTable::new("t", columns)
+    };
+    let catalog = Catalog::initial().apply(&CatalogCommand::CreateTable(Box::new(new)))?;
+    catalog.table("t").cloned().ok_or_else(|| crate::Error::internal("no table"))
+}
+
+fn rules(table: &Table) -> Rules<'_> {
+    Rules::of(table).expect("the table was made leaderless")
+}
+
+/// The version after a site has changed what it shows, or a new row of zeros, at a time.
+fn written(table: &Table, before: &Version, (site, now): (u32, u64), change: impl FnOnce(&mut Row)) -> Result<Version> {
+    let zero = |column: &crate::Column| match column.ty {
+        SqlType::Int8 => Value::Int8(0),
+        SqlType::Array(_) => Value::Array(vec![]),
+        _ => Value::Null,
+    };
+    let mut row = before.shown(rules(table)).unwrap_or_else(|| table.columns.iter().map(zero).collect());
+    change(&mut row);
+    let mut after = before.clone();
+    after.write(rules(table), Writer { site: SiteId(site), now, forgotten: 0 }, Some(row))?;
+    Ok(after)
+}
+
+fn deleted(table: &Table, before: &Version, (site, now): (u32, u64)) -> Result<Version> {
+    let mut after = before.clone();
+    after.write(rules(table), Writer { site: SiteId(site), now, forgotten: 0 }, None)?;
+    Ok(after)
+}
+
+fn joined(a: &Version, b: &Version) -> Version {
+    let mut both = a.clone();
+    both.join(b.clone());
+    both
+}
+
+fn set(at: usize, to: i64) -> impl FnOnce(&mut Row) {
+    move |row| row[at] = Value::Int8(to)
+}
+
+fn add(by: i64) -> impl FnOnce(&mut Row) {
+    move |row| row[3] = Value::Int8(row[3].as_i64().unwrap_or_default() + by)
+}
+
+fn elements(texts: &[&str]) -> Value {
+    Value::Array(texts.iter().map(|text| Value::Text((*text).to_owned())).collect())
+}
+
+/// The losses as the view has them.
+fn losses(table: &Table, version: &Version) -> Vec<String> {
+    let text = |loss: Loss| format!("{} {}", loss.operation.name(), loss.lost_values().unwrap_or_default());
+    version.losses(rules(table)).into_iter().map(text).collect()
+}
+
+proptest! {
+    #![proptest_config(Config { cases: 300, rng_seed: RngSeed::Fixed(23), failure_persistence: None, ..Config::default() })]
+
+    #[test]
+    fn joins_obey_their_laws_and_a_write_is_above_all_that_it_saw(
+        conflict in prop::sample::select(vec![Conflict::Lww, Conflict::Vector, Conflict::Crdt]),
+        steps in prop::collection::vec((0..3usize, 0..7u8, 0..3usize, 0..4u64), 1..25),
+    ) {
+        let table = table(conflict)?;
+        let mut copies = vec![Version::default(); 3];
+        for (step, (at, what, other, now)) in steps.into_iter().enumerate() {
+            // Times are few, so that they tie and go back.
+            let (before, by, value) = (&copies[at], (at as u32 + 1, now), step as i64 + 1);
+            let after = match what {
+                0 | 1 => written(&table, before, by, set(1 + usize::from(what), value))?,
+                2 if conflict == Conflict::Crdt => written(&table, before, by, add(value))?,
+                3 if conflict == Conflict::Crdt => written(&table, before, by, |row| row[4] = elements(&["x", "y", "z"][other..]))?,
+                4 => deleted(&table, before, by)?,
+                _ => joined(before, &copies[other]),
+            };
+            prop_assert_eq!(&joined(before, &after), &after);
+            prop_assert!(after.0.len() <= 3, "more siblings than copies");
+            copies[at] = after;
+        }
+        let [a, b, c] = [&copies[0], &copies[1], &copies[2]];
+        prop_assert_eq!(&joined(a, a), a);
+        prop_assert_eq!(joined(a, b), joined(b, a));
+        let all = joined(&joined(a, b), c);
+        prop_assert_eq!(&all, &joined(a, &joined(b, c)));
+        // To write what is shown changes nothing but the siblings.
+        if let Some(mut shown) = all.shown(rules(&table)) {
+            let again = written(&table, &all, (1, 0), |_| {})?;
+            if conflict == Conflict::Vector {
+                shown[3] = Value::Null;
+            }
+            let other = joined(&again, &written(&table, &all, (2, 0), |_| {})?);
+            prop_assert_eq!(again.shown(rules(&table)), Some(shown.clone()));
+            prop_assert!(conflict == Conflict::Vector || other.shown(rules(&table)) == Some(shown));
+        }
+    }
+}
+
+#[test]
+fn the_last_write_wins_column_by_column_and_never_mixes_two_inserts() -> Result<()> {
+    let (t, nothing) = (table(Conflict::Lww)?, Version::default());
+    let shown = |version: &Version| version.shown(rules(&t)).map(|row| (row[1].as_i64(), row[2].as_i64()));
+    let row = written(&t, &nothing, (1, 1), |_| {})?;
+    let one = written(&t, &written(&t, &row, (1, 5), set(1, 10))?, (1, 6), set(2, 11))?;
+    let both = joined(&one, &written(&t, &row, (2, 7), set(1, 20))?);
+    assert_eq!((shown(&both), losses(&t, &both)), (Some((Some(20), Some(11))), vec![r#"UPDATE {"a": 10}"#.into()]));
+
+    let gone = deleted(&t, &row, (2, 2))?;
+    assert_eq!((shown(&joined(&one, &gone)), losses(&t, &joined(&one, &gone)).len()), (None, 2));
+    let anew = joined(&one, &written(&t, &gone, (2, 3), set(1, 30))?);
+    assert_eq!(shown(&anew), Some((Some(30), Some(0))), "the update was of the row that is gone");
+    Ok(())
+}
+
+#[test]
+fn siblings_are_shown_until_a_write_has_seen_them() -> Result<()> {
+    let (t, nothing) = (table(Conflict::Vector)?, Version::default());
+    let both = joined(&written(&t, &nothing, (1, 1), set(1, 1))?, &written(&t, &nothing, (2, 1), set(1, 2))?);
+    let siblings = Value::Text(r#"[{"a": 1, "b": 0, "k": 0}]"#.into());
+    assert_eq!(both.shown(rules(&t)), Some(vec![Value::Int8(0), Value::Int8(2), Value::Int8(0), siblings]));
+    assert!(losses(&t, &both).is_empty());
+    let resolved = written(&t, &both, (1, 0), set(1, 3))?;
+    assert_eq!(joined(&resolved, &both).shown(rules(&t)).map(|row| row[3].clone()), Some(Value::Null));
+    assert_eq!(losses(&t, &joined(&resolved, &deleted(&t, &both, (2, 9))?)), ["DELETE "]);
+    Ok(())
+}
+
+#[test]
+fn a_delete_takes_away_what_it_saw_of_counters_and_sets() -> Result<()> {
+    let t = table(Conflict::Crdt)?;
+    let row = written(&t, &written(&t, &Version::default(), (1, 1), add(5))?, (1, 2), |row| {
+        row[4] = elements(&["b", "a", "b"])
+    })?;
+    let more = written(&t, &written(&t, &row, (2, 3), add(2))?, (2, 4), |row| row[4] = elements(&["a", "b", "c"]))?;
+    let less = written(&t, &written(&t, &row, (3, 3), add(-1))?, (3, 4), |row| row[4] = elements(&["b"]))?;
+    let merged = |a, b| joined(a, b).shown(rules(&t)).map(|row| row[3..].to_vec());
+    assert_eq!(merged(&more, &less), Some(vec![Value::Int8(6), elements(&["b", "c"])]));
+    let gone = deleted(&t, &row, (1, 9))?;
+    assert_eq!(merged(&more, &gone), Some(vec![Value::Int8(2), elements(&["c"])]));
+    let huge = |site| written(&t, &row, (site, 5), set(3, i64::MAX));
+    assert_eq!(joined(&huge(2)?, &huge(3)?).shown(rules(&t)).map(|row| row[3].clone()), Some(Value::Int8(i64::MAX)));
+    Ok(())
+}
+
+#[test]
+fn an_insert_at_a_slow_clock_wins_over_the_deletion_that_its_copy_has_forgotten() -> Result<()> {
+    for conflict in [Conflict::Lww, Conflict::Crdt] {
+        let t = table(conflict)?;
+        let first = written(&t, &Version::default(), (1, 100), |row| {
+            row.iter_mut().skip(1).take(3).for_each(|v| *v = Value::Int8(7))
+        })?;
+        let (gone, row) = (deleted(&t, &first, (2, 200))?, first.shown(rules(&t)));
+        let mut anew = Version::default();
+        anew.write(rules(&t), Writer { site: SiteId(1), now: 150, forgotten: gone.stamp() }, row.clone())?;
+        assert_eq!((joined(&gone, &anew).shown(rules(&t)), losses(&t, &joined(&gone, &anew))), (row, vec![]));
+    }
+    Ok(())
+}

@@ -70,10 +70,10 @@ impl Replicator {
                 let Some(some) = some.ok().filter(|some| !some.is_empty()) else { break };
                 skip += some.len();
                 for lost in some {
-                    let first = all.entry((lost.loss.dot, lost.loss.key.clone())).or_insert_with(|| lost.clone());
-                    if lost.noticed < first.noticed {
-                        *first = lost;
-                    }
+                    let known = all.entry((lost.loss.dot, lost.loss.key.clone())).or_insert_with(|| lost.clone());
+                    // What was shown in the end is in the latest record.
+                    let earlier = if lost.noticed > known.noticed { std::mem::replace(known, lost) } else { lost };
+                    known.loss.join(earlier.loss);
                 }
             }
         }
@@ -94,11 +94,8 @@ impl Replicator {
         while bytes < ANSWER_BYTES
             && let Some((loss, noticed)) = losses.next().transpose()?
         {
-            bytes += [Some(&loss.key), loss.lost.as_ref(), loss.kept.as_ref()]
-                .into_iter()
-                .flatten()
-                .map(String::len)
-                .sum::<usize>();
+            let values = loss.lost.iter().flatten().flat_map(|(name, value)| [name, value]);
+            bytes += values.chain([&loss.key]).chain(&loss.kept).map(String::len).sum::<usize>();
             some.push(LostUpdate { loss, noticed });
         }
         Ok(some)

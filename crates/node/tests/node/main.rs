@@ -4,6 +4,7 @@ mod adoption;
 mod atomic;
 mod definitions;
 mod groups;
+mod leaderless;
 mod money;
 mod moves;
 mod rig;

@@ -3,6 +3,7 @@
 mod commit;
 mod election;
 mod group;
+mod leaderless;
 mod membership;
 mod recovery;
 mod snapshot;
@@ -29,6 +30,7 @@ pub(crate) fn subject(script: &str) -> Result<Box<dyn Subject>, String> {
         Some("commit") => Ok(Box::<commit::Subject>::default()),
         Some("election") => Ok(Box::<election::Subject>::default()),
         Some("group") => Ok(Box::<group::Subject>::default()),
+        Some("leaderless") => Ok(Box::<leaderless::Subject>::default()),
         Some("membership") => Ok(Box::<membership::Subject>::default()),
         Some("recovery") => Ok(Box::<recovery::Subject>::default()),
         Some("snapshot") => Ok(Box::<snapshot::Subject>::default()),

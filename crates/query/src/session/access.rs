@@ -126,7 +126,7 @@ impl SessionAccess for Access {
     fn may_select(&self, table: RelationId) -> bool {
         let footing = self.footing();
         let held = footing.in_force().privileges_of(&self.who.current_user, atoll_model::Securable::Relation(table));
-        held.contain(atoll_model::Privileges::SELECT)
+        held.contain(Privileges::SELECT)
     }
 
     fn prepared_statements(&self) -> Vec<Row> {

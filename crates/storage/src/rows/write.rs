@@ -264,6 +264,9 @@ impl TableCodec {
         for stored in txn.newest_view(space).scan(bounds.0, bounds.1, false) {
             let (key, stored) = stored?;
             let row = self.decode(stored.payload())?;
+            if self.table.leaderless().is_some() {
+                self.check_mergeable(&row)?;
+            }
             let entry = self.entry(index, fragment, &row, &key)?;
             if entry.exclusive && txn.wrote(space, &entry.key)? {
                 let columns =

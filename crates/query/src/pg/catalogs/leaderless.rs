@@ -103,9 +103,9 @@ async fn lost_updates(Asking { cluster, session }: Asking) -> Vec<Row> {
         rows.extend(cluster.lost_updates(table.id).await.into_iter().map(|LostUpdate { loss, noticed }| {
             vec![
                 t(&table.name),
-                t(loss.key),
+                t(&loss.key),
                 t(loss.operation.name()),
-                maybe(loss.lost),
+                maybe(loss.lost_values()),
                 maybe(loss.kept),
                 t(catalog.site_name(loss.dot.site)),
                 time(micros(loss.dot.stamp)),

@@ -2,8 +2,9 @@
 //!
 //! Invariant: what is gone is gone with the commit that says so in the standing, or after it. None of that needs to be durable, but that a copy is void.
 
+use super::merge::PATIENCE;
 use super::{Encoded, LOG, LeaderlessCopy, ROWS, TOMBSTONES, VERSIONS, decode, log_entry, prefixed, requests};
-use crate::kv::{LockWait, Space, Store, Txn, TxnOptions};
+use crate::kv::{LockMode, LockWait, Space, Store, Txn, TxnOptions};
 use crate::rows::key::key_prefix;
 use crate::rows::write::PREFIX;
 use atoll_model::leaderless::{Clock, Forget, Kind, Role, Standing};
@@ -109,15 +110,22 @@ impl LeaderlessCopy {
     /// Those of writing.
     pub async fn clear(&self, source: &Clock) -> Result<()> {
         self.void().await?;
+        // Those that have written here before that come to their end.
+        self.lock_copy(&begin(&self.store), LockMode::Exclusive, LockWait::Timeout(PATIENCE)).await?;
         let view = self.view();
         let mut unsent = self.log(&view, self.site, source.get(self.site) + 1, u64::MAX, false).peekable();
         while unsent.peek().is_some() {
             let txn = begin(&self.store);
             for entry in unsent.by_ref().take(CHUNK) {
                 let (entry, _) = entry?;
-                let (_, Kind::Row, key) = log_entry(&entry)? else { continue };
-                if let Some(loss) = self.version(&txn, key)?.0.given_up(self.rules()?) {
-                    self.note_loss(&txn, key, &loss)?;
+                match log_entry(&entry)? {
+                    (_, Kind::Row, key) => {
+                        let loss = self.version(&txn, key)?.0.given_up(self.rules()?, key);
+                        loss.map(|loss| self.note_loss(&txn, key, &loss)).transpose()?;
+                    }
+                    // It was not done after all.
+                    (_, Kind::Request, key) => txn.delete(&self.space, &self.record_key(Kind::Request, key))?,
+                    (_, Kind::Loss, _) => {}
                 }
             }
             txn.commit().await?;

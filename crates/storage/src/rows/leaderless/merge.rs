@@ -11,7 +11,7 @@ use atoll_model::{Error, ErrorKind, Result};
 use std::time::Duration;
 
 /// How long a row's lock is waited for. Then the transfer fails, and the next one brings what has changed meanwhile too.
-const PATIENCE: Duration = Duration::from_secs(1);
+pub(super) const PATIENCE: Duration = Duration::from_secs(1);
 
 impl LeaderlessCopy {
     /// Takes a piece of a transfer, durably. Pieces come in their order, and none is left out. Unless it was asked [`Asked::Since`], the copy was [cleared](Self::clear).
@@ -41,18 +41,20 @@ impl LeaderlessCopy {
             txn = self.store.begin(TxnOptions::default());
             self.merge_item(&txn, LockWait::Timeout(PATIENCE), standing.role, head, item).await?;
         }
+        let logged_since = standing.logged_since.clone();
         if piece.is_last {
-            self.complete(&mut standing, asked, head).await?;
+            self.complete(&mut standing, asked, head);
         }
         self.put_standing(&txn, &standing)?;
-        txn.commit().await.map(drop)
+        txn.commit().await?;
+        // Not before: whoever is sent something by the old standing needs the log as it was.
+        self.drop_log(&logged_since, &standing.logged_since).await
     }
 
-    async fn complete(&self, standing: &mut Standing, asked: &Asked, head: &Head) -> Result<()> {
+    fn complete(&self, standing: &mut Standing, asked: &Asked, head: &Head) {
         let sender = &head.standing;
         if head.is_whole {
             // What has come is in no log here.
-            self.drop_log(&standing.logged_since, &sender.clock).await?;
             standing.logged_since.join(&sender.clock);
         }
         if !matches!(asked, Asked::Since(_)) {
@@ -63,7 +65,6 @@ impl LeaderlessCopy {
         standing.merged_at = self.store.timestamp();
         let stands_in = *asked == Asked::Log || standing.role == Role::StandIn;
         standing.role = if stands_in { Role::StandIn } else { Role::Whole };
-        Ok(())
     }
 
     /// `false`: it needs a lock that another transaction has, and has done nothing.
@@ -106,9 +107,12 @@ impl LeaderlessCopy {
         Ok(true)
     }
 
-    /// Records a loss of a row. The answer is its key, `[stamp][site][row's key]`, if it is new.
+    /// Records a loss of a row. The answer is its key, if it is new: `[stamp][site][hash of the row's key and the columns]`. A write that loses
+    /// more later has another record, so that records never change.
     pub(super) fn note_loss(&self, txn: &Txn, row: &[u8], loss: &Loss) -> Result<Option<Vec<u8>>> {
-        let key = [&loss.dot.stamp.to_be_bytes()[..], &loss.dot.site.0.to_be_bytes(), row].concat();
+        let columns: Vec<&String> = loss.lost.iter().flatten().map(|(column, _)| column).collect();
+        let hash = xxhash_rust::xxh3::xxh3_64(&encode(&(row, columns))?).to_be_bytes();
+        let key = [&loss.dot.stamp.to_be_bytes()[..], &loss.dot.site.0.to_be_bytes(), &hash].concat();
         Ok(self.put_loss(txn, &key, &encode(&(loss, wall_clock()))?)?.then_some(key))
     }
 

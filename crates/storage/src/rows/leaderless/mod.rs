@@ -17,8 +17,6 @@ mod forget;
 mod merge;
 mod requests;
 mod send;
-#[cfg(test)]
-mod tests;
 mod write;
 
 pub use send::Transfer;

@@ -3,12 +3,42 @@
 //! Invariant: a row is stored as its new version shows it, which may differ from what was given: sets are in order, and there are no siblings.
 
 use super::requests::Increments;
-use super::{Before, LeaderlessCopy};
+use super::{Before, LOG, LeaderlessCopy};
 use crate::kv::{LockMode, LockWait, Txn};
-use crate::rows::Change;
 use crate::rows::write::PREFIX;
+use crate::rows::{Change, TableCodec};
 use atoll_model::leaderless::{Dot, Kind};
-use atoll_model::{Error, Result, Row};
+use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
+
+/// Bytes of a row at most: its version, with as many siblings as there may be copies that are cut off, has to fit into a message.
+const MAX_ROW: usize = 4 << 20;
+
+/// Bytes of the values of a key, or of an index's entry, at most: those of an entry may come from different writes, so each column has its part.
+const MAX_KEY: usize = 8 << 10;
+
+impl TableCodec {
+    /// Refuses a row of a leaderless table that could not be sent, or not be stored once it is merged with another: its fragment would wait for it for ever.
+    pub(crate) fn check_mergeable(&self, row: &[Value]) -> Result<()> {
+        let too_long = |what: String, most: usize| {
+            let message = format!("{what} of leaderless table \"{}\" has more than {most} bytes", self.table.name);
+            Err(Error::new(ErrorKind::ProgramLimit, message).table(&self.table.name))
+        };
+        let size = |(at, _): &(usize, SqlType)| row[*at].size() - size_of::<Value>();
+        if row.iter().map(Value::size).sum::<usize>() > MAX_ROW {
+            return too_long("a row".to_owned(), MAX_ROW);
+        }
+        if self.key.iter().map(size).sum::<usize>() > MAX_KEY {
+            return too_long("a key".to_owned(), MAX_KEY);
+        }
+        for index in &self.indexes {
+            let most = MAX_KEY / index.columns.len();
+            if index.columns.iter().any(|column| size(column) > most) {
+                return too_long(format!("a value in index \"{}\"", index.name), most);
+            }
+        }
+        Ok(())
+    }
+}
 
 impl LeaderlessCopy {
     /// As [`TableCodec::apply`](crate::rows::TableCodec::apply). `request`: the id under which it is to count once.
@@ -16,6 +46,7 @@ impl LeaderlessCopy {
     /// # Errors
     /// The same; `UniqueViolation` if the request was done; `SiteUnavailable` while the copy is void.
     pub async fn write(&self, txn: &Txn, wait: LockWait, changes: Vec<Change>, request: Option<&str>) -> Result<()> {
+        self.lock_copy(txn, LockMode::Shared, wait).await?;
         if let Some(request) = request {
             self.claim_request(txn, wait, request).await?;
         }
@@ -27,6 +58,9 @@ impl LeaderlessCopy {
                 Change::Delete(row) => (row, false, false),
             };
             let key = self.codec.key_of(self.fragment, &row)?.split_off(PREFIX);
+            if stays {
+                self.codec.check_mergeable(&row)?;
+            }
             if is_insert && !self.lock(txn, &key, wait).await? {
                 return Err(self.codec.not_available());
             }
@@ -45,6 +79,13 @@ impl LeaderlessCopy {
             increments.extend(added.into_iter().filter(|_| request.is_some()).map(|added| (key.clone(), added)));
         }
         request.map_or(Ok(()), |request| self.note_request(txn, request, last, increments))
+    }
+
+    /// Takes the lock that writers share, and that keeps the copy from being cleared under them.
+    pub(super) async fn lock_copy(&self, txn: &Txn, mode: LockMode, wait: LockWait) -> Result<()> {
+        let key = [self.fragment.to_be_bytes(), self.site.0.to_be_bytes()].concat();
+        let is_locked = txn.lock(self.codec.locks(LOG), &key, mode, wait).await?;
+        if is_locked { Ok(()) } else { Err(self.codec.not_available()) }
     }
 
     /// Takes the lock of a row. `false`: another has it, and that was not to be waited for.

@@ -1,0 +1,491 @@
+//! Three copies and a stand-in, a schedule, and a record of which writes each of them knows.
+
+use atoll_adapters::site::embedded::EmbeddedEngine;
+use atoll_model::leaderless::{Asked, Forget, Head, Item, Kind, Piece, REQUEST_CONSTRAINT, Role, Standing};
+use atoll_model::{
+    Catalog, CatalogCommand, Conflict, Error, ErrorKind, IndexId, Leaderless, Merge, NewColumn, NewIndex, NewTable,
+    ParticipantId, Replication, Result, Row, SiteId, SqlType, Table, Value,
+};
+use atoll_ports::leaderless::LeaderlessStore as _;
+use atoll_ports::site::{BranchOptions, KeyRange, LockMode, LockWait, Replica, RowChange, ScanRequest};
+use atoll_protocol::leaderless::{Floor, Next, Other, Place, next};
+use atoll_storage::{Store, StoreOptions};
+use futures::TryStreamExt as _;
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+/// What the message of each check begins with.
+pub(super) const BROKEN: &str = "broken:";
+
+const COPIES: usize = 3;
+const STAND_IN: usize = COPIES;
+
+/// The row with the key 0 is never deleted, and counts requests.
+const KEYS: usize = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Defect {
+    None,
+    /// A piece is lost, and the next one taken.
+    Gap,
+    /// The clock is raised with the first piece.
+    EarlyClock,
+    /// Tombstones go after a while, whoever has them.
+    AgedTombstones,
+    /// A transfer is taken whatever was forgotten since it was read.
+    LateTransfers,
+    NoRequestIds,
+    /// A copy that has lost its disk goes on as if it were new.
+    UnnoticedLoss,
+}
+
+#[derive(Default)]
+pub(super) struct Counts {
+    pub(super) losses: usize,
+    pub(super) forgotten: usize,
+    pub(super) wiped: usize,
+    pub(super) done_twice: usize,
+    pub(super) stood_in: usize,
+}
+
+/// An acknowledged write. Its number is the value that it gave the row, and it added 1 to the counter.
+struct Write {
+    key: usize,
+    site: usize,
+    position: u64,
+    deletes: bool,
+    knew: BTreeSet<usize>,
+}
+
+struct Transfer {
+    asked: Asked,
+    head: Head,
+    items: VecDeque<Item>,
+    /// The writes that the sender knew, and of which rows it showed none.
+    knew: BTreeSet<usize>,
+    hidden: Vec<usize>,
+    is_begun: bool,
+}
+
+#[derive(Default)]
+struct Copy {
+    knows: BTreeSet<usize>,
+    heard: [Option<Standing>; COPIES + 1],
+    floor: Floor,
+    transfer: Option<Transfer>,
+    is_wiped: bool,
+}
+
+pub(super) struct World {
+    rng: StdRng,
+    defect: Defect,
+    engine: Arc<EmbeddedEngine>,
+    table: Arc<Table>,
+    copies: [Copy; COPIES + 1],
+    /// From, to, and what was said.
+    in_flight: Vec<(usize, usize, Standing)>,
+    /// Transfers that were given up, and may still arrive, and for whom.
+    late: Vec<(usize, Transfer)>,
+    cut_off: Option<usize>,
+    writes: Vec<Write>,
+    requests: usize,
+    counts: Counts,
+    _directory: tempfile::TempDir,
+}
+
+fn site(at: usize) -> SiteId {
+    SiteId(at as u32 + 1)
+}
+
+fn place(at: usize) -> Place {
+    if at == STAND_IN { Place::Outside } else { Place::Serving }
+}
+
+fn check(holds: bool, what: impl FnOnce() -> String) -> Result<()> {
+    if holds { Ok(()) } else { Err(Error::internal(format!("{BROKEN} {}", what()))) }
+}
+
+/// `(k, v)` with an index on `v`, and with `crdt` the counter `n`.
+fn table(conflict: Conflict) -> Result<Arc<Table>> {
+    let column = |name: &str, merge| {
+        let (name, missing) = (name.to_owned(), Value::Null);
+        NewColumn { name, ty: SqlType::Int8, not_null: true, default: None, missing, identity: None, merge }
+    };
+    let mut columns = vec![column("k", None), column("v", None)];
+    columns.extend((conflict == Conflict::Crdt).then(|| column("n", Some(Merge::Counter))));
+    let new = NewTable {
+        primary_key: Some((None, vec!["k".into()])),
+        uniques: vec![NewIndex { name: None, columns: vec!["v".into()], unique: false, constraint: false }],
+        replication: Replication::Leaderless(Box::new(Leaderless { conflict, ..Leaderless::default() })),
+        ..NewTable::new("t", columns)
+    };
+    let catalog = Catalog::initial().apply(&CatalogCommand::CreateTable(Box::new(new)))?;
+    catalog.table("t").cloned().ok_or_else(|| Error::internal("no table"))
+}
+
+impl World {
+    pub(super) fn new(seed: u64, conflict: Conflict, defect: Defect) -> Result<World> {
+        // Thousands of commits, of which none has to outlive the test.
+        let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+        let directory = directory.map_err(|error| Error::internal(error.to_string()))?;
+        let store = Store::open(directory.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
+        Ok(World {
+            rng: StdRng::seed_from_u64(seed),
+            defect,
+            engine: EmbeddedEngine::new(Arc::new(store), ParticipantId(0), 0)?,
+            table: table(conflict)?,
+            copies: Default::default(),
+            in_flight: vec![],
+            late: vec![],
+            cut_off: None,
+            writes: vec![],
+            requests: 0,
+            counts: Counts::default(),
+            _directory: directory,
+        })
+    }
+
+    fn conflict(&self) -> Option<Conflict> {
+        self.table.leaderless().map(|options| options.conflict)
+    }
+
+    fn at(&self, at: usize) -> Replica {
+        Replica { site: site(at), fragment: self.table.fragments[0].id, table: self.table.clone() }
+    }
+
+    fn standing(&self, at: usize) -> Result<Standing> {
+        Ok(self.engine.standing(&self.at(at))?.0)
+    }
+
+    fn reaches(&self, a: usize, b: usize) -> bool {
+        self.cut_off != Some(a) && self.cut_off != Some(b)
+    }
+
+    async fn row(&self, at: usize, key: usize) -> Result<Option<Row>> {
+        self.engine.site(site(at))?.read(&self.at(at), &[Value::Int8(key as i64)], &[]).await
+    }
+
+    pub(super) async fn step(&mut self) -> Result<()> {
+        let (at, any) = (self.rng.random_range(0..COPIES), self.rng.random_range(0..=STAND_IN));
+        match self.rng.random_range(0..100) {
+            0..10 => {
+                let key = self.rng.random_range(1..KEYS);
+                self.write(at, key, None).await?;
+            }
+            10..13 if self.conflict() == Some(Conflict::Crdt) => self.request(at).await?,
+            10..30 => self.tell(any)?,
+            30..42 => self.follow(any).await?,
+            42..74 => self.take(any).await?,
+            74..90 => self.forget(at).await?,
+            90..93 => self.late.extend(self.copies[any].transfer.take().map(|transfer| (any, transfer))),
+            93..96 => self.take_late().await?,
+            96..98 => self.cut_off = self.rng.random_bool(0.4).then_some(at),
+            98 => self.stand_in(at).await?,
+            _ => self.wipe(at).await?,
+        }
+        (0..COPIES).try_for_each(|at| self.check_clock(at))
+    }
+
+    fn check_clock(&self, at: usize) -> Result<()> {
+        let (clock, knows) = (self.standing(at)?.clock, &self.copies[at].knows);
+        let is_covered = |(_, write): &(usize, &Write)| write.position <= clock.get(site(write.site));
+        let lacking = self.writes.iter().enumerate().filter(is_covered).find(|(number, _)| !knows.contains(number));
+        check(lacking.is_none(), || format!("the clock of copy {at} covers a write that it lacks"))
+    }
+
+    /// Whether it was written.
+    async fn write(&mut self, at: usize, key: usize, request: Option<&str>) -> Result<bool> {
+        if self.copies[at].is_wiped {
+            return Ok(false);
+        }
+        let (replica, number, k) = (self.at(at), self.writes.len(), Value::Int8(key as i64));
+        let branch = self.engine.site(site(at))?.begin(BranchOptions::default()).await?;
+        let old = branch.lock(&replica, &[vec![k.clone()]], LockMode::Exclusive, LockWait::Wait).await?.remove(0).row;
+        let mut new = vec![k, Value::Int8(number as i64)];
+        new.extend(match self.conflict() {
+            Some(Conflict::Crdt) => Some(Value::Int8(old.as_ref().and_then(|old| old[2].as_i64()).unwrap_or(0) + 1)),
+            Some(Conflict::Vector) => Some(Value::Null),
+            _ => None,
+        });
+        let deletes = old.is_some() && key > 0 && self.rng.random_bool(0.5);
+        let change = match old {
+            None => RowChange::Insert(new),
+            Some(old) if deletes => RowChange::Delete(old),
+            Some(old) => RowChange::Update { old, new },
+        };
+        let outcome = match request.filter(|_| self.defect != Defect::NoRequestIds) {
+            Some(request) => branch.apply_once(&replica, vec![change], request).await,
+            None => branch.apply(&replica, vec![change]).await,
+        };
+        match outcome {
+            Err(error) if error.constraint_name() == Some(REQUEST_CONSTRAINT) => return Ok(false),
+            Err(error) if error.kind() == ErrorKind::SiteUnavailable => return Ok(false),
+            outcome => outcome?,
+        }
+        let (position, knew) = (branch.commit().await?.0, self.copies[at].knows.clone());
+        self.writes.push(Write { key, site: at, position, deletes, knew });
+        self.copies[at].knows.insert(number);
+        Ok(true)
+    }
+
+    /// A client hears no answer, and tries again at the same copy and at another.
+    async fn request(&mut self, at: usize) -> Result<()> {
+        let id = self.requests.to_string();
+        if self.write(at, 0, Some(&id)).await? {
+            self.requests += 1;
+            self.write(at, 0, Some(&id)).await?;
+            self.counts.done_twice += usize::from(self.write((at + 1) % COPIES, 0, Some(&id)).await?);
+        }
+        Ok(())
+    }
+
+    /// A copy tells the others how far it is, and some of all that is on its way arrives, in any order.
+    fn tell(&mut self, from: usize) -> Result<()> {
+        let standing = self.standing(from)?;
+        let reached: Vec<usize> = (0..=STAND_IN).filter(|to| *to != from && self.reaches(from, *to)).collect();
+        self.in_flight.extend(reached.into_iter().map(|to| (from, to, standing.clone())));
+        for (from, to, standing) in std::mem::take(&mut self.in_flight) {
+            if self.rng.random_bool(0.2) {
+                self.in_flight.push((from, to, standing.clone()));
+            }
+            if self.rng.random_bool(0.85) {
+                self.copies[to].heard[from] = Some(standing);
+            }
+        }
+        Ok(())
+    }
+
+    fn others(&self, at: usize) -> Vec<Other> {
+        let other = |(other, standing): (usize, &Option<Standing>)| Other {
+            site: site(other),
+            place: place(other),
+            standing: standing.clone(),
+            is_followed: self.reaches(other, at),
+        };
+        self.copies[at].heard.iter().enumerate().filter(|(other, _)| *other != at).map(other).collect()
+    }
+
+    async fn follow(&mut self, at: usize) -> Result<()> {
+        if self.copies[at].transfer.is_some() {
+            return Ok(());
+        }
+        match next(site(at), place(at), &self.standing(at)?, &self.others(at)) {
+            Some(Next::Ask(source, asked)) => self.ask(at, source.0 as usize - 1, asked).await,
+            Some(Next::Void) if self.defect != Defect::UnnoticedLoss => self.engine.void(&self.at(at)).await,
+            Some(Next::Discard) => {
+                self.copies[at].knows.clear();
+                self.engine.discard(&self.at(at)).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn ask(&mut self, at: usize, source: usize, asked: Asked) -> Result<()> {
+        if let Asked::Since(clock) = &asked
+            && source != STAND_IN
+            && self.defect != Defect::UnnoticedLoss
+            && self.engine.has_lost(&self.at(source), clock)?
+        {
+            self.copies[source].transfer = None;
+            return self.engine.void(&self.at(source)).await;
+        }
+        // A copy that has lost its disk looks like a new one until it has heard of that; whoever is filled does not ask it, as it has none of its writes.
+        if !place(source).is_whole(self.standing(source)?.role) && self.standing(source)?.role != Role::StandIn {
+            return Ok(());
+        }
+        let (head, pieces) = match self.engine.send(&self.at(source), &asked) {
+            Ok(Some(transfer)) => transfer,
+            Ok(None) if at != STAND_IN && self.defect == Defect::None => return self.engine.void(&self.at(at)).await,
+            Ok(None) => return Ok(()),
+            Err(error) if error.kind() == ErrorKind::SiteUnavailable => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        let items = pieces.collect::<Result<Vec<Piece>>>()?.into_iter().flat_map(|piece| piece.items).collect();
+        let mut hidden = vec![];
+        for key in 0..KEYS {
+            hidden.extend(self.row(source, key).await?.is_none().then_some(key));
+        }
+        let knew = self.copies[source].knows.clone();
+        let is_wanted = !(at == STAND_IN && head.is_whole);
+        self.copies[at].transfer = is_wanted.then_some(Transfer { asked, head, items, knew, hidden, is_begun: false });
+        Ok(())
+    }
+
+    /// A copy takes the next piece of its transfer.
+    async fn take(&mut self, at: usize) -> Result<()> {
+        let Some(mut transfer) = self.copies[at].transfer.take() else { return Ok(()) };
+        if self.merge(at, &mut transfer).await? {
+            self.copies[at].transfer = Some(transfer);
+        }
+        Ok(())
+    }
+
+    /// Whether there is more to come.
+    async fn merge(&mut self, at: usize, transfer: &mut Transfer) -> Result<bool> {
+        let (replica, begins_anew) = (self.at(at), !matches!(transfer.asked, Asked::Since(_)));
+        if begins_anew && !std::mem::replace(&mut transfer.is_begun, true) {
+            self.engine.clear(&replica, &transfer.head.standing.clock).await?;
+            self.copies[at].knows.clear();
+            self.copies[at].floor.begin_anew();
+        }
+        if self.defect == Defect::Gap && transfer.items.len() > 2 {
+            transfer.items.pop_front();
+        }
+        let (item, mut head) = (transfer.items.pop_front(), transfer.head.clone());
+        let key = item
+            .as_ref()
+            .filter(|item| item.kind == Kind::Row)
+            .and_then(|item| item.key.last())
+            .map(|k| usize::from(*k));
+        let is_last = transfer.items.is_empty();
+        if self.defect == Defect::LateTransfers {
+            head.standing.clock.join(&self.standing(at)?.floor);
+        }
+        let piece = Piece { items: item.into_iter().collect(), is_last: is_last || self.defect == Defect::EarlyClock };
+        match self.engine.merge(&replica, &transfer.asked, &head, piece).await {
+            Err(error) if error.kind() == ErrorKind::SerializationFailure => return Ok(false),
+            outcome => outcome?,
+        }
+        // Of a row that is forgotten nothing comes, and a stand-in knows of what all have had without any row.
+        let is_told = |write: &Write| {
+            let is_forgotten = transfer.hidden.contains(&write.key)
+                && (head.is_whole || write.position <= head.standing.floor.get(site(write.site)));
+            let is_before = at == STAND_IN && write.position <= head.standing.logged_since.get(site(write.site));
+            Some(write.key) == key || (is_last && (is_forgotten || is_before))
+        };
+        self.copies[at].knows.extend(transfer.knew.iter().filter(|number| is_told(&self.writes[**number])));
+        self.copies[at].is_wiped &= !(is_last && begins_anew);
+        Ok(!is_last)
+    }
+
+    /// The rest of a transfer that was given up long ago arrives.
+    async fn take_late(&mut self) -> Result<()> {
+        if self.late.is_empty() {
+            return Ok(());
+        }
+        let (at, mut transfer) = self.late.swap_remove(self.rng.random_range(0..self.late.len()));
+        let is_plain =
+            matches!(transfer.asked, Asked::Since(_)) && at != STAND_IN && self.copies[at].transfer.is_none();
+        while is_plain && !self.copies[at].is_wiped && self.merge(at, &mut transfer).await? {}
+        Ok(())
+    }
+
+    async fn forget(&mut self, at: usize) -> Result<()> {
+        let (replica, others) = (self.at(at), self.others(at));
+        let (own, now) = self.engine.standing(&replica)?;
+        if !place(at).is_whole(own.role) {
+            return Ok(());
+        }
+        let mut forget = self.copies[at].floor.step(site(at), &own, now, &others);
+        if self.defect == Defect::AgedTombstones {
+            forget = Forget { deletions: Some((now, own.floor.clone())), ..forget };
+        }
+        // As after an hour: whoever has not asked for the log gets all rows.
+        if self.rng.random_bool(0.03) {
+            forget.log = own.clock;
+        }
+        let before = self.engine.tombstones(&replica)?;
+        self.engine.forget(&replica, &forget).await?;
+        self.counts.forgotten += (before - self.engine.tombstones(&replica)?) as usize;
+        Ok(())
+    }
+
+    async fn stand_in(&mut self, source: usize) -> Result<()> {
+        let own = self.standing(STAND_IN)?;
+        self.counts.stood_in += 1;
+        self.ask(STAND_IN, source, if own.role == Role::StandIn { Asked::Since(own.clock) } else { Asked::Log }).await
+    }
+
+    /// A copy loses its disk, when that loses no write: those are known to be gone with it.
+    async fn wipe(&mut self, at: usize) -> Result<()> {
+        let own = self.standing(at)?.clock;
+        for other in 0..COPIES {
+            if self.copies[other].is_wiped || self.standing(other)?.clock.get(site(at)) < own.get(site(at)).max(1) {
+                return Ok(());
+            }
+        }
+        self.engine.discard(&self.at(at)).await?;
+        self.copies[at] = Copy { is_wiped: self.defect != Defect::UnnoticedLoss, ..Copy::default() };
+        self.late.retain(|(to, _)| *to != at);
+        self.counts.wiped += 1;
+        Ok(())
+    }
+
+    /// Lets all come to rest, and checks what has become of it.
+    pub(super) async fn heal(mut self) -> Result<Counts> {
+        self.cut_off = None;
+        for round in 0..12 {
+            for at in 0..=STAND_IN {
+                for other in 0..=STAND_IN {
+                    self.copies[at].heard[other] = Some(self.standing(other)?);
+                }
+                self.follow(at).await?;
+                while self.copies[at].transfer.is_some() {
+                    self.take(at).await?;
+                }
+                self.forget(at).await?;
+            }
+            while round == 9 && !self.late.is_empty() {
+                self.take_late().await?;
+            }
+        }
+        let mut lost = BTreeSet::new();
+        for at in 0..COPIES {
+            let (own, first) = (self.standing(at)?, self.standing(0)?);
+            check(own.clock == first.clock && own.role != Role::Void, || format!("copy {at} has not caught up"))?;
+            check(self.engine.tombstones(&self.at(at))? == 0, || format!("copy {at} keeps tombstones"))?;
+            let mut rows = 0;
+            for key in 0..KEYS {
+                let row = self.row(at, key).await?;
+                rows += usize::from(row.is_some());
+                check(row == self.row(0, key).await?, || format!("copies differ in row {key}"))?;
+            }
+            check(self.indexed(at).await? == rows, || format!("the index of copy {at} differs from its rows"))?;
+            for loss in self.engine.losses(&self.at(at))? {
+                lost.extend(loss?.0.lost.and_then(|values| values.get("v")?.parse::<usize>().ok()));
+            }
+        }
+        check(self.standing(STAND_IN)?.role == Role::Untouched, || "the stand-in is still there".to_owned())?;
+        for key in 0..KEYS {
+            self.check_row(key, self.row(0, key).await?.as_ref(), &lost)?;
+        }
+        Ok(Counts { losses: lost.len(), ..self.counts })
+    }
+
+    async fn indexed(&self, at: usize) -> Result<usize> {
+        let branch = self.engine.site(site(at))?.begin(BranchOptions::default()).await?;
+        let (index, range) = (Some(IndexId(1)), KeyRange::ALL);
+        let request = ScanRequest { columns: vec![0], index, range, reverse: false, limit: None, batch_size: 64 };
+        branch.scan(&self.at(at), request)?.try_fold(0, |rows, batch| async move { Ok(rows + batch.num_rows()) }).await
+    }
+
+    fn check_row(&self, key: usize, row: Option<&Row>, lost: &BTreeSet<usize>) -> Result<()> {
+        let writes = || self.writes.iter().enumerate().filter(|(_, write)| write.key == key);
+        let is_known_to = |number: &usize, deletions: bool| {
+            writes().any(|(_, w)| w.knew.contains(number) && (w.deletes || !deletions))
+        };
+        let values = || writes().filter(|(_, write)| !write.deletes).map(|(number, _)| number);
+        let is_shown = |number: usize| match row {
+            Some(row) if row[1] == Value::Int8(number as i64) => true,
+            Some(row) => {
+                matches!(row.get(2), Some(Value::Text(siblings)) if siblings.contains(&format!("\"v\": {number}}}")))
+            }
+            None => false,
+        };
+        for number in values() {
+            let is_overwritten = is_known_to(&number, false);
+            check(!(is_overwritten && is_shown(number)), || format!("write {number} is back in row {key}"))?;
+            let is_told = is_overwritten || is_shown(number) || lost.contains(&number);
+            check(is_told, || format!("write {number} to row {key} is lost in silence"))?;
+        }
+        if self.conflict() != Some(Conflict::Crdt) {
+            return Ok(());
+        }
+        let counted =
+            if key == 0 { self.requests } else { values().filter(|number| !is_known_to(number, true)).count() };
+        let counter = row.and_then(|row| row[2].as_i64()).unwrap_or(0);
+        check(counter == counted as i64, || format!("the counter of row {key} is {counter}, not {counted}"))
+    }
+}

@@ -1,1 +1,0 @@
-//! Copies in real stores.
