@@ -63,7 +63,6 @@ impl Replicator {
             let rows = piece.items.iter().filter(|item| item.kind == Kind::Row).count() as u64;
             local.received_rows.fetch_add(rows, Ordering::Relaxed);
             local.received_bytes.fetch_add(message.len() as u64, Ordering::Relaxed);
-            metrics::counter!("atoll_leaderless_received_bytes_total").increment(message.len() as u64);
             let is_last = piece.is_last;
             self.store.merge(&at, asked, &head, piece).await?;
             if is_last {
