@@ -106,12 +106,14 @@ impl SessionClock {
         self.known().seen.get(&fragment).cloned().unwrap_or_default()
     }
 
-    /// It has seen more. `at`: a copy that has all that it has seen.
+    /// It has seen more. `at`: a copy that has the clock.
     pub fn saw(&self, fragment: FragmentId, clock: &Clock, at: Option<SiteId>) {
         let mut known = self.known();
         let seen = known.seen.entry(fragment).or_default();
-        if at.is_some() || !seen.clock.covers(clock) {
+        if at.is_some() && clock.covers(&seen.clock) {
             seen.at = at;
+        } else if !seen.clock.covers(clock) {
+            seen.at = None;
         }
         seen.clock.join(clock);
     }

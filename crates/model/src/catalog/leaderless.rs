@@ -69,7 +69,7 @@ pub enum Topology {
     Ring,
     /// To and from the copy at the oldest site.
     Star,
-    /// From the first of each pair to the second. A site that is in none is connected with all, so that copies can move.
+    /// From the first of each pair to the second. Where copies have come to lie so that these are not enough, it is a mesh.
     Edges(Vec<(SiteId, SiteId)>),
 }
 
@@ -132,19 +132,17 @@ impl Topology {
             Topology::Mesh => true,
             Topology::Ring => copies.iter().copied().filter(|site| *site > from).min().or(oldest) == Some(to),
             Topology::Star => oldest == Some(from) || oldest == Some(to),
-            Topology::Edges(edges) => {
-                let is_named = |site| edges.iter().any(|(a, b)| *a == site || *b == site);
-                edges.contains(&(from, to)) || !is_named(from) || !is_named(to)
-            }
+            Topology::Edges(edges) => edges.contains(&(from, to)) || self.gap(copies).is_some(),
         }
     }
 
-    /// Two copies of which the second would never get the changes of the first.
+    /// Two copies of which the second would never get the changes of the first along the edges.
     pub fn gap(&self, copies: &[SiteId]) -> Option<(SiteId, SiteId)> {
+        let Topology::Edges(edges) = self else { return None };
         copies.iter().find_map(|from| {
             let mut reached = vec![*from];
             let is_next = |reached: &[SiteId], to: SiteId| {
-                !reached.contains(&to) && reached.iter().any(|from| self.leads(*from, to, copies))
+                !reached.contains(&to) && reached.iter().any(|from| edges.contains(&(*from, to)))
             };
             while let Some(next) = copies.iter().copied().find(|to| is_next(&reached, *to)) {
                 reached.push(next);

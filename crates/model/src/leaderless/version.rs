@@ -95,6 +95,20 @@ impl<'a> Rules<'a> {
         Some(Rules { table, options: table.leaderless()? })
     }
 
+    /// Has a row be as it is stored: sets in order and without repetitions, and no siblings.
+    pub fn normalise(self, row: &mut Row) {
+        for (at, _, treatment) in self.columns() {
+            match (treatment, &mut row[at]) {
+                (Treatment::Siblings, siblings) => *siblings = Value::Null,
+                (Treatment::Merged(Merge::Set), Value::Array(items)) => {
+                    items.sort_by(|a, b| text(a).cmp(&text(b)));
+                    items.dedup();
+                }
+                _ => {}
+            }
+        }
+    }
+
     pub(super) fn columns(self) -> impl Iterator<Item = (usize, ColumnId, Treatment)> + 'a {
         let treatment = move |column: &Column| match self.options.merge_of(column.id) {
             Some(merge) => Treatment::Merged(merge),
@@ -225,6 +239,7 @@ impl Version {
         match row {
             None => write.taken.clone_from(&write.counted),
             Some(mut row) => {
+                rules.normalise(&mut row);
                 let before = self.shown(rules);
                 if let Some(before) = &before {
                     write.life = self.candidates(rules).map(|write| write.life).max().unwrap_or(dot);
@@ -232,8 +247,7 @@ impl Version {
                     write.cells.retain(|(_, cell)| *cell != write.life);
                 }
                 increments = count(rules, &mut write, before.as_ref(), &row);
-                write.elements = self.elements_after(rules, dot, &mut row)?;
-                rules.treated(Treatment::Siblings).for_each(|(at, _)| row[at] = Value::Null);
+                write.elements = self.elements_after(rules, dot, &row)?;
                 write.row = Some(row);
             }
         }
@@ -263,16 +277,14 @@ impl Version {
         rules.treated(Treatment::Replaced).map(cell).collect()
     }
 
-    /// Puts the sets of a row in order, and tells from which writes their elements are.
-    fn elements_after(&self, rules: Rules<'_>, dot: Dot, row: &mut Row) -> Result<Vec<Element>> {
+    /// From which writes the elements of a row's sets are.
+    fn elements_after(&self, rules: Rules<'_>, dot: Dot, row: &Row) -> Result<Vec<Element>> {
         let mut after = vec![];
         for (at, column) in rules.treated(Treatment::Merged(Merge::Set)) {
             let name = &rules.table.columns[at].name;
             let null =
                 || Error::new(ErrorKind::NotNullViolation, format!("set \"{name}\" cannot have NULL as an element"));
-            let mut wanted: Vec<&str> = texts(&row[at]).collect::<Option<_>>().ok_or_else(null)?;
-            wanted.sort_unstable();
-            wanted.dedup();
+            let wanted: Vec<&str> = texts(&row[at]).collect::<Option<_>>().ok_or_else(null)?;
             let before = self.elements(column);
             let had = |text: &str| before.binary_search_by(|element| element.text.as_str().cmp(text)).ok();
             // Sets that were united may be larger, and can still be made smaller.
@@ -286,7 +298,6 @@ impl Version {
             after.extend(added.map(|text| Element { column, text: (*text).to_owned(), dot }));
             after
                 .extend(before.iter().filter(|e| wanted.binary_search(&e.text.as_str()).is_ok()).map(|e| (*e).clone()));
-            row[at] = Value::Array(wanted.into_iter().map(|text| Value::Text(text.to_owned())).collect());
         }
         Ok(after)
     }
@@ -330,5 +341,9 @@ pub(super) fn is_same(a: &Value, b: &Value) -> bool {
 /// The elements of an array; `None` for each that is NULL.
 fn texts(value: &Value) -> impl Iterator<Item = Option<&str>> {
     let items = if let Value::Array(items) = value { items.as_slice() } else { &[] };
-    items.iter().map(|item| if let Value::Text(text) = item { Some(text.as_str()) } else { None })
+    items.iter().map(text)
+}
+
+fn text(value: &Value) -> Option<&str> {
+    if let Value::Text(text) = value { Some(text) } else { None }
 }

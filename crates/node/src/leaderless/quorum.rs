@@ -49,6 +49,18 @@ impl Replicator {
         self.known(&self.layout.load(), copy)
     }
 
+    /// # Errors
+    /// `SiteUnavailable`: the copy is known to be void.
+    pub(crate) fn check_not_void(&self, copy: CopyId) -> Result<()> {
+        let layout = self.layout.load();
+        let is_void = self.known(&layout, copy).is_some_and(|standing| standing.role == Role::Void);
+        layout
+            .fragments
+            .get(&copy.0)
+            .filter(|_| is_void)
+            .map_or(Ok(()), |placed| Err(not_whole(&layout, placed, copy.1)))
+    }
+
     /// Whether all copies of a fragment are known to have something. When a fragment was dropped or split, they had everything.
     pub(crate) fn is_everywhere(&self, fragment: FragmentId, clock: &Clock) -> bool {
         let layout = self.layout.load();

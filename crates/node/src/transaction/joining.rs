@@ -147,6 +147,7 @@ impl Txn {
     /// Makes sure, once a snapshot is taken, that what it shows of a copy is what the fragment was then.
     pub(super) fn check_serves(&self, table: &Arc<Table>, at: usize, site: SiteId) -> Result<()> {
         self.node.check_term()?;
+        self.check_whole(table, at, site)?;
         if self.is_in_force(table) {
             return Ok(());
         }

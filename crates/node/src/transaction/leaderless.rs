@@ -32,7 +32,6 @@ pub(super) struct Leaderless {
 #[derive(Clone, Copy)]
 struct Used {
     site: SiteId,
-    has_read_quorum: bool,
     /// It has caught up for the running statement, or is about to.
     is_current: bool,
     /// Rows are locked there. It catches up no more then: a merge could be waiting for them.
@@ -51,10 +50,7 @@ impl Leaderless {
     /// A statement begins, with snapshots of its own.
     pub(super) fn renew(&mut self) {
         self.has_read = false;
-        self.used
-            .values_mut()
-            .filter(|used| used.has_read_quorum && !used.is_locked)
-            .for_each(|used| used.is_current = false);
+        self.used.values_mut().filter(|used| !used.is_locked).for_each(|used| used.is_current = false);
     }
 
     /// Something is about to be read, unless a copy has to catch up first.
@@ -71,7 +67,7 @@ impl Txn {
 
     /// The copy of a leaderless table's fragment at which the transaction works.
     pub(super) fn working_copy(&self, table: &Table, at: usize) -> Option<SiteId> {
-        let (fragment, options) = (table.fragments.get(at)?, table.leaderless()?);
+        let fragment = table.leaderless().and(table.fragments.get(at))?;
         let mut part = self.leaderless.lock();
         let Leaderless { session, used, due, .. } = &mut *part;
         let known = used.get(&fragment.id).copied().filter(|used| fragment.replicas.contains(&used.site));
@@ -81,8 +77,8 @@ impl Txn {
                 let usable = self.replicator().map(|replicator| replicator.usable(fragment)).unwrap_or_default();
                 let last = session.as_ref().and_then(|session| session.of(fragment.id).at);
                 let site = last.filter(|site| usable.contains(site)).or_else(|| self.balanced(table, &usable));
-                let (site, has_read_quorum) = (site.or(fragment.replicas.first().copied())?, options.read_quorum > 1);
-                Used { site, has_read_quorum, is_current: false, is_locked: false, is_written: false }
+                let site = site.or(fragment.replicas.first().copied())?;
+                Used { site, is_current: false, is_locked: false, is_written: false }
             }
         };
         if !std::mem::replace(&mut copy.is_current, true) {
@@ -152,6 +148,12 @@ impl Txn {
             );
         }
         Ok(())
+    }
+
+    /// Makes sure, once a snapshot is taken, that it shows a whole copy. Of one at another node, the commit makes sure.
+    pub(super) fn check_whole(&self, table: &Table, at: usize, site: SiteId) -> Result<()> {
+        let Some(fragment) = table.leaderless().and(table.fragments.get(at)) else { return Ok(()) };
+        self.replicator()?.check_not_void((fragment.id, site))
     }
 
     /// A savepoint was returned to: the copies that a statement has failed to bring up are not waited for by the next one.

@@ -9,7 +9,7 @@ use super::{Other, Place};
 use atoll_model::SiteId;
 use atoll_model::leaderless::{Clock, Forget, Standing};
 
-/// Microseconds of each site's log that are kept for a copy which does not ask for them.
+/// Microseconds for which the log is kept for a copy that does not ask for it: at least so many, and at most twice that.
 const LOG_KEPT: u64 = 3600 * 1_000_000;
 
 /// The state of one copy.
@@ -18,6 +18,8 @@ pub struct Floor {
     moment: Option<Moment>,
     /// The last one that has become stable.
     stable: Option<Moment>,
+    /// A time of the store, and how far the log was then.
+    aged: Option<(u64, Clock)>,
 }
 
 /// A moment in the life of the copy.
@@ -38,7 +40,8 @@ impl Floor {
         let clocks: Vec<Clock> =
             copies().map(|other| other.whole().map(|s| s.clock.clone()).unwrap_or_default()).collect();
         let mut log = clocks.iter().fold(own.clock.clone(), |all, clock| all.meet(clock));
-        log.join(&own.clock.iter().map(|(origin, position)| (origin, position.saturating_sub(LOG_KEPT))).collect());
+        log.join(&self.aged.take_if(|(then, _)| *then + LOG_KEPT < at).map(|(_, clock)| clock).unwrap_or_default());
+        self.aged.get_or_insert_with(|| (at, own.clock.clone()));
 
         // What a site that is gone for good had not finished sending will never be complete.
         let is_there = |origin: SiteId| origin == site || copies().any(|other| other.site == origin);
@@ -63,7 +66,7 @@ impl Floor {
 
     /// Some tombstones were left that could have gone, or the fragment has other copies now: what was waited for is waited for anew.
     pub fn begin_anew(&mut self) {
-        *self = Floor::default();
+        (self.moment, self.stable) = (None, None);
     }
 
     /// The time of the store up to which all copies have what this one has; `None`: all of it.

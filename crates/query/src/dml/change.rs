@@ -49,6 +49,7 @@ pub(crate) async fn update(cx: &StatementContext, statement: &Update, with: Opti
     }
     let defaulted: Vec<usize> = assignments.iter().filter(|(_, e)| e.is_none()).map(|(at, _)| *at).collect();
     defaults::fill(cx, &table, &mut new_rows, &defaulted).await?;
+    super::as_stored(&table, &mut new_rows);
     check_rows(cx, &table, &new_rows)?;
     let extra = found.take_extra(width + search.values.len());
     let changes = found

@@ -124,6 +124,7 @@ impl Plan {
                         }
                         if let Some(mut new) = update.apply(table, &old, &row, cx.zone())? {
                             super::defaults::fill(cx, table, std::slice::from_mut(&mut new), &update.defaulted).await?;
+                            super::as_stored(table, std::slice::from_mut(&mut new));
                             check_rows(cx, table, std::slice::from_ref(&new))?;
                             cx.txn.write(table, vec![RowChange::Update { old, new: new.clone() }]).await?;
                             affected.push(new);

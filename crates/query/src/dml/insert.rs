@@ -49,6 +49,7 @@ pub(crate) async fn insert(cx: &StatementContext, statement: &Insert, with: Opti
     };
     let mut rows = source.rows;
     source.defaults.fill(cx, &table, &mut rows).await?;
+    super::as_stored(&table, &mut rows);
     let affected = match on_conflict {
         None => {
             insert_rows(cx, &table, &rows).await?;

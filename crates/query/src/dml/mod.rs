@@ -100,6 +100,13 @@ pub(crate) fn column_position(table: &Table, name: &Ident) -> Result<usize> {
     })
 }
 
+/// Has rows be what a leaderless table makes of them, so that RETURNING shows that.
+fn as_stored(table: &Table, rows: &mut [Row]) {
+    if let Some(rules) = atoll_model::leaderless::Rules::of(table) {
+        rows.iter_mut().for_each(|row| rules.normalise(row));
+    }
+}
+
 /// Checks NOT NULL and the table's CHECK constraints for rows about to be written.
 ///
 /// # Errors

@@ -85,7 +85,8 @@ impl Catalog {
                         .hint("Lower it, or raise \"replicas\"."));
                 }
             }
-            if let Some((from, to)) = options.topology.gap(&fragment.replicas) {
+            let is_new = old.and_then(|old| old.leaderless()).is_none_or(|old| old.topology != options.topology);
+            if let Some((from, to)) = options.topology.gap(&fragment.replicas).filter(|_| is_new) {
                 let (from, to) = (self.site_name(from), self.site_name(to));
                 return Err(invalid(format!("the topology has no way from site \"{from}\" to site \"{to}\""))
                     .hint("Each copy has to reach every other: 'a -> b, b -> a'."));

@@ -157,7 +157,8 @@ const ASKING: [&str; 30] = [
 ];
 
 /// System views whose rows are the session's.
-const OF_SESSION: [&str; 13] = [
+const OF_SESSION: [&str; 14] = [
+    "lost_updates",
     "pg_settings",
     "pg_prepared_statements",
     "pg_cursors",
