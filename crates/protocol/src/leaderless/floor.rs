@@ -50,7 +50,10 @@ impl Floor {
             .iter()
             .map(|(origin, end)| (origin, if is_there(origin) { end } else { own.clock.get(origin) }));
         let had: Clock = had.collect();
-        if self.moment.is_none() && self.stable.as_ref().is_none_or(|stable| stable.had != had) {
+        // The end of a transfer may bring tombstones that the horizon has covered from its beginning.
+        if self.moment.is_none()
+            && self.stable.as_ref().is_none_or(|stable| stable.had != had || stable.at <= own.merged_at)
+        {
             self.moment = Some(Moment { at, had, theirs: None });
         }
         let Some(moment) = &mut self.moment else { return Forget { log, deletions: None } };
