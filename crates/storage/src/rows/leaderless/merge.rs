@@ -24,8 +24,9 @@ impl LeaderlessCopy {
         let mut standing = self.standing_in(&view)?;
         drop(view);
         // This one comparison makes late transfers and old stand-ins harmless: none brings a row back whose deletion is forgotten.
-        if !head.standing.clock.covers(&standing.floor) {
-            let message = format!("changes of table \"{}\" from a copy that is behind", self.codec.table().name);
+        let needs_all = standing.role == Role::Void && matches!(asked, Asked::Since(_));
+        if needs_all || !head.standing.clock.covers(&standing.floor) {
+            let message = format!("a transfer of table \"{}\" is out of date", self.codec.table().name);
             return Err(Error::new(ErrorKind::SerializationFailure, message));
         }
         standing.horizon.join(&head.standing.horizon);
@@ -71,7 +72,7 @@ impl LeaderlessCopy {
     async fn merge_item(&self, txn: &Txn, wait: LockWait, role: Role, head: &Head, item: &Item) -> Result<bool> {
         let is_merged = match item.kind {
             Kind::Row => self.merge_row(txn, wait, role, item).await?,
-            Kind::Request => self.merge_request(txn, wait, &item.key, &item.state).await?,
+            Kind::Request => self.merge_request(txn, wait, role, &item.key, &item.state).await?,
             Kind::Loss => self.put_loss(txn, &item.key, &item.state).map(|_| true)?,
         };
         // Also where nothing has changed here: a third copy may get it from this one alone.

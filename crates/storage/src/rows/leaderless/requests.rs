@@ -8,7 +8,7 @@
 use super::{Before, LeaderlessCopy, decode, encode, prefixed};
 use crate::kv::{LockMode, LockWait, Txn};
 use crate::rows::row::corrupt;
-use atoll_model::leaderless::{Dot, Increment, Kind, REQUEST_CONSTRAINT};
+use atoll_model::leaderless::{Dot, Increment, Kind, REQUEST_CONSTRAINT, Role};
 use atoll_model::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 
@@ -64,7 +64,14 @@ impl LeaderlessCopy {
     }
 
     /// Takes another site's record. `false`: it needs a lock that another transaction has, and has done nothing.
-    pub(super) async fn merge_request(&self, txn: &Txn, wait: LockWait, key: &[u8], state: &[u8]) -> Result<bool> {
+    pub(super) async fn merge_request(
+        &self,
+        txn: &Txn,
+        wait: LockWait,
+        role: Role,
+        key: &[u8],
+        state: &[u8],
+    ) -> Result<bool> {
         let id = key.split_last_chunk::<BEHIND_ID>().ok_or_else(|| corrupt("key of a request"))?.0;
         if !txn.lock(self.codec.locks(LOCKS), id, LockMode::Exclusive, wait).await? {
             return Ok(false);
@@ -78,7 +85,8 @@ impl LeaderlessCopy {
                     return Ok(false);
                 }
             }
-            for (row, increment) in &own.increments {
+            // A copy that is filled anew gets what it has taken back before it lost that.
+            for (row, increment) in own.increments.iter().filter(|_| role != Role::Void) {
                 self.take_back(txn, row, increment).await?;
             }
             let struck = Record { increments: vec![], ..own };
