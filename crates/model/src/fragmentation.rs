@@ -3,6 +3,10 @@
 //! Invariants (Özsu & Valduriez, section 2.1.1): fragments are complete (a row without a fragment is refused) and disjoint (bounds
 //! never overlap). Reduction may keep a fragment too many, never one too few.
 
+mod fragments;
+
+pub use fragments::Fragments;
+
 use crate::{ColumnId, FragmentId, RelationId, Table, Value};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
@@ -59,6 +63,25 @@ pub enum FragmentBounds {
     Derived(FragmentId),
     /// What no other fragment takes.
     Default,
+    /// A part of the rows of one *salted* key, which the fragment within whose bounds that key is does not have.
+    Bucket {
+        /// The values of the fragmentation key.
+        key: Vec<Value>,
+        /// How many parts there are.
+        buckets: u32,
+        /// The remainder, by `buckets`, of the hash of its rows' values of [`Table::key`].
+        bucket: u32,
+    },
+}
+
+impl FragmentBounds {
+    /// The key of a bucket.
+    pub fn salted_key(&self) -> Option<&[Value]> {
+        match self {
+            FragmentBounds::Bucket { key, .. } => Some(key),
+            _ => None,
+        }
+    }
 }
 
 /// One column's part of a range's bound.
@@ -99,7 +122,7 @@ impl Table {
             Fragmentation::None => Place::Fragment(0),
             Fragmentation::Derived { direct: false, .. } => Place::WithParent,
             _ => {
-                let key: Vec<&Value> = self.fragmentation_positions().into_iter().map(|p| &row[p]).collect();
+                let key: Vec<&Value> = self.placing_positions().into_iter().map(|p| &row[p]).collect();
                 self.place_key(&key).map_or(Place::Nowhere, Place::Fragment)
             }
         }
@@ -116,32 +139,20 @@ impl Table {
         }
     }
 
-    /// The fragment for values of the fragmentation columns (in their order); `None`: nowhere, or only the parent's row tells.
-    pub fn place_key(&self, key: &[&Value]) -> Option<usize> {
-        let hash = std::cell::LazyCell::new(|| hash_values(key));
-        let mut default = None;
-        for (at, fragment) in self.fragments.iter().enumerate() {
-            let inside = match &fragment.bounds {
-                FragmentBounds::All => true,
-                FragmentBounds::List(values) => key.first().is_some_and(|k| values.iter().any(|v| v.matches(k))),
-                FragmentBounds::Range { from, to } => {
-                    !key.iter().any(|k| k.is_null())
-                        && compare_bound(key, from) != Ordering::Less
-                        && compare_bound(key, to) == Ordering::Less
-                }
-                FragmentBounds::Hash { modulus: 1, .. } => true,
-                FragmentBounds::Hash { modulus, remainder } => *hash % u64::from(*modulus) == u64::from(*remainder),
-                FragmentBounds::Derived(_) => false,
-                FragmentBounds::Default => {
-                    default = Some(at);
-                    false
-                }
-            };
-            if inside {
-                return Some(at);
-            }
+    /// Positions of the columns that a row's fragment follows from: those that fragmentation looks at, and where a key is salted, the table's key.
+    pub fn placing_positions(&self) -> Vec<usize> {
+        let mut positions = self.fragmentation_positions();
+        if self.fragments.are_salted() {
+            positions.extend(self.key_positions());
         }
-        default
+        positions
+    }
+
+    /// The fragment for the values at [`Table::placing_positions`]; `None`: nowhere, or only the parent's row tells.
+    pub fn place_key(&self, values: &[&Value]) -> Option<usize> {
+        let width = if self.fragments.are_salted() { self.fragmentation_positions().len() } else { values.len() };
+        let (key, row_key) = values.split_at_checked(width)?;
+        self.fragments.find(key, row_key)
     }
 
     /// The fragments (ascending positions) that can hold rows for which all of these domains hold.
@@ -169,7 +180,19 @@ impl Table {
             };
         }
         if let Some(keys) = keys {
-            let mut kept: Vec<usize> = keys.iter().filter_map(|k| self.place_key(k)).collect();
+            let mut kept: Vec<usize> = keys.iter().filter_map(|k| self.fragments.find(k, &[])).collect();
+            if self.fragments.are_salted() {
+                let only = |c: &ColumnId| {
+                    domain(*c).find_map(|d| match d {
+                        Domain::Values(vs) if vs.len() == 1 => vs.first(),
+                        _ => None,
+                    })
+                };
+                match self.key.iter().map(only).collect::<Option<Vec<&Value>>>() {
+                    Some(row_key) => kept.extend(keys.iter().filter_map(|k| self.fragments.find(k, &row_key))),
+                    None => kept.extend(keys.iter().flat_map(|k| self.fragments.buckets_of(k))),
+                }
+            }
             kept.sort_unstable();
             kept.dedup();
             return kept;
@@ -178,6 +201,7 @@ impl Table {
         let Some(first) = columns.first() else { return all.collect() };
         all.filter(|at| {
             domain(*first).all(|d| match (&self.fragments[*at].bounds, d) {
+                (FragmentBounds::Bucket { key, .. }, d) => key.first().is_none_or(|v| d.contains(v)),
                 (FragmentBounds::List(values), d) => values.iter().any(|v| d.contains(v)),
                 (FragmentBounds::Range { from, to }, Domain::Range(lo, hi)) => {
                     overlaps(from, to, lo, hi, columns.len())
@@ -222,6 +246,22 @@ fn compare_bound(key: &[&Value], bound: &[RangeBound]) -> Ordering {
             RangeBound::Min => Ordering::Greater,
             RangeBound::Max => Ordering::Less,
             RangeBound::Value(v) => k.compare(v).unwrap_or(Ordering::Equal),
+        };
+        if order != Ordering::Equal {
+            return order;
+        }
+    }
+    Ordering::Equal
+}
+
+/// The order of two bounds of ranges.
+pub fn compare_bounds(a: &[RangeBound], b: &[RangeBound]) -> Ordering {
+    for (a, b) in a.iter().zip(b) {
+        let order = match (a, b) {
+            (RangeBound::Min, RangeBound::Min) | (RangeBound::Max, RangeBound::Max) => Ordering::Equal,
+            (RangeBound::Min, _) | (_, RangeBound::Max) => Ordering::Less,
+            (RangeBound::Max, _) | (_, RangeBound::Min) => Ordering::Greater,
+            (RangeBound::Value(a), RangeBound::Value(b)) => a.compare(b).unwrap_or(Ordering::Equal),
         };
         if order != Ordering::Equal {
             return order;

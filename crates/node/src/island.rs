@@ -64,7 +64,15 @@ impl Remains {
 
     fn serves(&self, fragment: &Fragment) -> bool {
         let is_own = |site: &SiteId| self.catalog.sites.get(site).is_some_and(|s| s.node() == Some(self.me.node));
-        fragment.replicas.iter().all(is_own) && fragment.joining.is_empty() && !self.unsettled.contains(&fragment.id)
+        fragment.replicas.iter().all(is_own)
+            && fragment.joining.is_empty()
+            && !self.has_heirs(fragment)
+            && !self.unsettled.contains(&fragment.id)
+    }
+
+    fn has_heirs(&self, fragment: &Fragment) -> bool {
+        let mut successions = self.catalog.tables.values().filter_map(|table| table.splitting.succession.as_ref());
+        successions.any(|succession| succession.sources.contains(&fragment.id))
     }
 
     /// How many fragments are served.

@@ -2,7 +2,7 @@
 //!
 //! Map: [`Node`] keeps the catalog (`persist`) and answers the query layer ([`atoll_ports::cluster`]); `transaction` is one
 //! transaction, with its DDL, placement, writes, uniqueness and foreign keys; `gates` are the locks on whole tables; `sequences` hand
-//! out numbers; `purge` removes what DDL has left behind; `groups` makes one site of several, by a replicated log; `coordinator` commits over several participants and recovers them; `term` is what nodes
+//! out numbers; `purge` removes what DDL has left behind; `splits` changes fragments while they are used; `groups` makes one site of several, by a replicated log; `coordinator` commits over several participants and recovers them; `term` is what nodes
 //! that run transactions over the same sites agree on; [`island`] is what is left to do for a node that reaches too few others.
 //!
 //! Invariant: sites are reached only through [`atoll_ports::site`], and a commit is one durable write at one participant, or one durable
@@ -27,6 +27,7 @@ mod purge;
 mod rows;
 mod sequences;
 mod sites;
+mod splits;
 mod start;
 mod term;
 mod transaction;

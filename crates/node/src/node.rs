@@ -13,6 +13,7 @@ use crate::persist::Purge;
 use crate::purge::{self, Pending};
 use crate::sequences::{Journal, Sequences};
 use crate::sites::{Environment, Sites};
+use crate::splits::{self, Splits};
 use crate::start::Start;
 use crate::term::{Lead, Question, Term};
 use crate::transaction::{self, Txn};
@@ -30,6 +31,7 @@ use atoll_ports::cluster::{
 use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{Branch, BranchOptions, FragmentStatistics, Lost, ParticipantId, Site, SiteTable};
+use atoll_ports::splits::Splitter;
 use atoll_ports::verify::Verified;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -65,6 +67,7 @@ pub struct Node {
     pub(crate) changes: Changes,
     pub(crate) purges: Mutex<Vec<Pending>>,
     pub(crate) copies: Copies,
+    pub(crate) splits: Splits,
     pub(crate) turn: AtomicUsize,
     row_ids: AtomicI64,
     /// It reaches no majority of the others.
@@ -161,6 +164,7 @@ impl Node {
             changes: Changes::default(),
             purges: Mutex::new(purges.into_iter().map(pending).collect()),
             copies: Copies::default(),
+            splits: Splits::default(),
             turn: AtomicUsize::new(0),
             row_ids: AtomicI64::new(row_ids),
             island,
@@ -175,6 +179,7 @@ impl Node {
             tokio::spawn(purge::run(node.this.clone()));
             tokio::spawn(copies::run(node.this.clone()));
         }
+        splits::start(&node);
         tokio::spawn(island::keep_share(node.this.clone()));
         entered.stays();
         Ok(node)
@@ -248,6 +253,7 @@ impl Node {
             self.purges.lock().extend(dropped.into_iter().map(|purge| Pending { purge, boundary, version }));
         }
         self.copies.wake();
+        self.follow_splits();
     }
 
     fn fit_admission(&self, definitions: &Definitions) {
@@ -387,6 +393,10 @@ impl Cluster for Node {
             Some(term) => term.ask_lead(&Question::Moves).await.unwrap_or_else(|_| copies::moves(self)),
             None => copies::moves(self),
         }
+    }
+
+    fn splitter(&self) -> Option<Arc<dyn Splitter>> {
+        Some(self.handle())
     }
 
     async fn groups(&self) -> Vec<GroupInfo> {

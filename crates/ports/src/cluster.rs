@@ -11,6 +11,7 @@ use crate::site::{
     BranchOptions, FragmentStatistics, Isolation, LockMode, LockWait, LockedRow, PreparedBranch, RowChange,
     ScanRequest, SiteTable,
 };
+use crate::splits::Splitter;
 use crate::verify::Verified;
 use async_trait::async_trait;
 use atoll_model::{
@@ -95,6 +96,11 @@ pub trait Cluster: Send + Sync {
     /// Copies that are being built, or set aside, and how the last ones have ended, for `atoll.moves`.
     async fn moves(&self) -> Vec<MoveInfo> {
         vec![]
+    }
+
+    /// What splits and merges fragments, if anything does.
+    fn splitter(&self) -> Option<Arc<dyn Splitter>> {
+        None
     }
 
     /// The replica groups, for `atoll.groups`. One whose driver does not answer is shown with that problem.

@@ -15,5 +15,6 @@ pub mod scram;
 pub mod services;
 pub mod session;
 pub mod site;
+pub mod splits;
 pub mod transport;
 pub mod verify;

@@ -58,10 +58,12 @@ fn table(id: u32, indexed: bool) -> Arc<Table> {
             adopted: Default::default(),
             joining: Default::default(),
             behind: Default::default(),
-        }],
+        }]
+        .into(),
         replication: Replication::All,
         read_balance: ReadBalance::RoundRobin,
         on_replica_down: Default::default(),
+        splitting: Default::default(),
     })
 }
 

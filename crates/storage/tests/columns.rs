@@ -48,10 +48,11 @@ fn codec() -> Result<Arc<TableCodec>, atoll_model::Error> {
         checks: vec![],
         foreign_keys: vec![],
         fragmentation: Fragmentation::None,
-        fragments: vec![fragment(1), fragment(2)],
+        fragments: vec![fragment(1), fragment(2)].into(),
         replication: Replication::All,
         read_balance: ReadBalance::RoundRobin,
         on_replica_down: Default::default(),
+        splitting: Default::default(),
     };
     Ok(Arc::new(TableCodec::new(Arc::new(table))?))
 }

@@ -57,10 +57,12 @@ fn table(columns: Vec<Column>, key: &[u16], indexes: Vec<Index>) -> Table {
             adopted: Default::default(),
             joining: Default::default(),
             behind: Default::default(),
-        }],
+        }]
+        .into(),
         replication: Replication::All,
         read_balance: ReadBalance::RoundRobin,
         on_replica_down: Default::default(),
+        splitting: Default::default(),
     }
 }
 

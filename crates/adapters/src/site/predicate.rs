@@ -77,7 +77,10 @@ impl<'a, D: Dialect> Condition<'a, D> {
                 let (lower, upper) = (self.beside(columns, from, false), self.beside(columns, to, true));
                 Some(format!("({given}{lower} AND {upper})"))
             }
-            FragmentBounds::Hash { .. } | FragmentBounds::Derived(_) | FragmentBounds::Default => None,
+            FragmentBounds::Hash { .. }
+            | FragmentBounds::Bucket { .. }
+            | FragmentBounds::Derived(_)
+            | FragmentBounds::Default => None,
         }
     }
 

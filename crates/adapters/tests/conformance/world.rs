@@ -252,10 +252,11 @@ pub fn table(name: &str, columns: Vec<Column>, key: usize, indexes: Vec<Index>) 
         checks: vec![],
         foreign_keys: vec![],
         fragmentation: Fragmentation::None,
-        fragments: vec![fragment(name, FragmentBounds::All)],
+        fragments: vec![fragment(name, FragmentBounds::All)].into(),
         replication: Replication::All,
         read_balance: ReadBalance::RoundRobin,
         on_replica_down: Default::default(),
+        splitting: Default::default(),
     }
 }
 

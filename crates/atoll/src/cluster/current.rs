@@ -16,6 +16,7 @@ use atoll_ports::cluster::{
 use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{BranchOptions, FragmentStatistics, SiteTable};
+use atoll_ports::splits::Splitter;
 use atoll_ports::verify::Verified;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -100,6 +101,10 @@ impl Cluster for Current {
 
     async fn moves(&self) -> Vec<MoveInfo> {
         self.node().moves().await
+    }
+
+    fn splitter(&self) -> Option<Arc<dyn Splitter>> {
+        self.node().splitter()
     }
 
     async fn groups(&self) -> Vec<GroupInfo> {

@@ -95,6 +95,11 @@ fn applications() {
 }
 
 #[test]
+fn splitting() {
+    assert!(check("docs/splitting.md") > 15, "the page's examples were not found");
+}
+
+#[test]
 fn readme() {
     assert!(check("README.md") > 0, "the page's example was not found");
 }

@@ -36,5 +36,6 @@ mod site_servers;
 mod sites;
 mod slt;
 mod small_plans;
+mod splits;
 mod tpch;
 mod verify;

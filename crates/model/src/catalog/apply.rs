@@ -15,12 +15,14 @@ mod endpoints;
 mod foreign;
 mod fragments;
 mod groups;
+mod heirs;
 mod limits;
 mod materialized;
 mod names;
 mod privileges;
 mod remove;
 mod roles;
+mod succession;
 #[cfg(test)]
 mod tests;
 mod topics;
@@ -41,6 +43,9 @@ impl Catalog {
     pub fn apply(&self, command: &CatalogCommand) -> Result<Catalog> {
         let mut next = self.clone();
         next.change(command)?;
+        if !matches!(command, CatalogCommand::Succession { .. }) {
+            next.give_up_disturbed(self);
+        }
         next.check_copies_complete(self)?;
         next.check_topics_at_brokers(self)?;
         next.check_groups(self)?;
@@ -70,6 +75,7 @@ impl Catalog {
             CatalogCommand::PromoteCopy { table, fragment, site } => self.promote_copy(table, fragment, site),
             CatalogCommand::SetBehind { site, lost } => self.set_behind(site, *lost),
             CatalogCommand::Rejoin { site } => self.rejoin(site),
+            CatalogCommand::Succession { table, step } => self.step_succession(table, step),
             CatalogCommand::DropIndex { name } => self.drop_index(name),
             CatalogCommand::CreateView { name, columns, query, depends_on, replace } => {
                 self.create_view(name, columns, query, depends_on, *replace)

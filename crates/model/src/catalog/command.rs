@@ -4,7 +4,7 @@
 
 use super::{
     ConsumerDefinition, Deferral, EndpointDefinition, OnReplicaDown, Privileges, ReadBalance, ReferentialAction,
-    Replication, RoleChange, SYSTEM_SCHEMA, SiteEngine,
+    Replication, RoleChange, SYSTEM_SCHEMA, SiteEngine, SuccessionStep,
 };
 use crate::{SqlType, Value};
 use serde::{Deserialize, Serialize};
@@ -115,6 +115,13 @@ pub enum CatalogCommand {
     Rejoin {
         /// The site.
         site: String,
+    },
+    /// A step of a split, of a merge, or of salting a key.
+    Succession {
+        /// The table that those which lie with it are derived from.
+        table: String,
+        /// The step.
+        step: SuccessionStep,
     },
     /// DROP INDEX
     DropIndex {
@@ -390,6 +397,9 @@ pub struct NewTable {
     /// What becomes of a write while a copy's site is down.
     #[serde(default)]
     pub on_replica_down: OnReplicaDown,
+    /// Its fragments are split and merged by their load.
+    #[serde(default)]
+    pub auto_split: bool,
     /// For how many seconds answers are kept that have read it, at most; `None`: none are.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache_ttl: Option<u64>,
@@ -463,6 +473,7 @@ impl NewTable {
             group: BTreeMap::new(),
             read_balance: ReadBalance::RoundRobin,
             on_replica_down: OnReplicaDown::default(),
+            auto_split: false,
             cache_ttl: None,
             adopted: None,
         }
@@ -577,6 +588,8 @@ pub enum TableChange {
     },
     /// SET (on_replica_down = …)
     SetOnReplicaDown(OnReplicaDown),
+    /// SET (auto_split = …)
+    SetAutoSplit(bool),
     /// SET (cache_ttl = …), in seconds
     SetCacheTtl(Option<u64>),
     /// ADD CONSTRAINT … CHECK; whoever issues it has checked the rows.

@@ -11,6 +11,7 @@ mod command;
 mod endpoint;
 mod group;
 mod materialized;
+mod succession;
 mod table;
 mod topic;
 
@@ -21,6 +22,7 @@ pub use command::*;
 pub use endpoint::*;
 pub use group::*;
 pub use materialized::*;
+pub use succession::*;
 pub use table::*;
 pub use topic::*;
 
@@ -31,8 +33,8 @@ use std::fmt;
 use std::sync::Arc;
 
 /// The newest version of the catalog's serialised form; a reader refuses a newer one. 2: owners and privileges, which a reader that does not
-/// know them would forget. 3: endpoints, topics, consumers, materialized views, answers that are kept, blobs, services. 4: replica groups. What is written has the oldest version that can say it: [`Catalog::written_format`].
-pub const CATALOG_FORMAT: u32 = 4;
+/// know them would forget. 3: endpoints, topics, consumers, materialized views, answers that are kept, blobs, services. 4: replica groups. 5: heirs, salted keys, `auto_split`. What is written has the oldest version that can say it: [`Catalog::written_format`].
+pub const CATALOG_FORMAT: u32 = 5;
 
 /// Name of the site that a fresh data directory holds.
 pub const DEFAULT_SITE: &str = "main";
@@ -259,6 +261,9 @@ impl Catalog {
 
     /// The oldest [format](CATALOG_FORMAT) that can hold it, so that earlier versions can go on with a catalog that has nothing new.
     pub fn written_format(&self) -> u32 {
+        if self.has_successions() {
+            return 5;
+        }
         if self.groups().next().is_some() || self.tables.values().any(|t| t.replication == Replication::Quorum) {
             return 4;
         }

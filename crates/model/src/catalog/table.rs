@@ -1,7 +1,8 @@
 //! A table: columns, keys, constraints, and its three independent declarations: fragmentation, allocation, replication.
 
 use crate::{
-    CatalogVersion, ColumnId, FragmentBounds, FragmentId, Fragmentation, IndexId, RelationId, SiteId, SqlType, Value,
+    CatalogVersion, ColumnId, FragmentBounds, FragmentId, Fragmentation, Fragments, IndexId, RelationId, SiteId,
+    Splitting, SqlType, Value,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -35,7 +36,7 @@ pub struct Table {
     /// How rows are split.
     pub fragmentation: Fragmentation,
     /// The fragments, in the order of declaration.
-    pub fragments: Vec<Fragment>,
+    pub fragments: Fragments,
     /// How copies agree.
     pub replication: Replication,
     /// Which copy is read.
@@ -43,6 +44,9 @@ pub struct Table {
     /// What becomes of a write while a copy's site is down.
     #[serde(default)]
     pub on_replica_down: OnReplicaDown,
+    /// How its fragments are split and merged.
+    #[serde(default, skip_serializing_if = "Splitting::is_unused")]
+    pub splitting: Splitting,
 }
 
 /// A column.
@@ -271,12 +275,20 @@ impl Table {
     /// Whether the other definition differs at most in where copies are, and how they are used.
     pub fn same_but_for_copies(&self, other: &Table) -> bool {
         let ids = |t: &Table| t.fragments.iter().map(|f| f.id).collect::<Vec<_>>();
-        let bare = |t: &Table| Table { fragments: vec![], on_replica_down: OnReplicaDown::default(), ..t.clone() };
+        let bare = |t: &Table| Table {
+            fragments: Fragments::default(),
+            splitting: Splitting::default(),
+            on_replica_down: OnReplicaDown::default(),
+            ..t.clone()
+        };
         ids(self) == ids(other) && bare(self) == bare(other)
     }
 
     /// Whether equal values in `columns` imply the same fragment, so that uniqueness can be checked within one fragment.
     pub fn confines_to_fragment(&self, columns: &[ColumnId]) -> bool {
+        if self.fragments.are_salted() && !self.key.iter().all(|c| columns.contains(c)) {
+            return false;
+        }
         self.fragments.len() == 1
             || match &self.fragmentation {
                 Fragmentation::None => true,

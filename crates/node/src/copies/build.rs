@@ -90,7 +90,7 @@ pub(super) async fn run(node: Weak<Node>, copy: Copy) {
 }
 
 /// Whether what went wrong may be over soon.
-fn passes(error: &Error) -> bool {
+pub(crate) fn passes(error: &Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::SiteUnavailable

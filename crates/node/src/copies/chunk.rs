@@ -148,7 +148,7 @@ async fn check_gone(
 }
 
 /// Rows of a copy behind a key, as many as the pace allows.
-async fn run_of(branch: &dyn Branch, at: &Replica, after: Option<Key>, most: usize) -> Result<Run> {
+pub(crate) async fn run_of(branch: &dyn Branch, at: &Replica, after: Option<Key>, most: usize) -> Result<Run> {
     let table = &at.table;
     let range = KeyRange { lower: after.map_or(Bound::Unbounded, Bound::Excluded), upper: Bound::Unbounded };
     let request = ScanRequest { limit: Some(most), batch_size: BATCH, ..whole_rows(at, &range) };

@@ -19,7 +19,10 @@ mod orders;
 
 pub(crate) use aside::set_aside;
 pub(crate) use balance::{alone, rebalance};
-pub(crate) use compare::{Image, change, images, same};
+pub(crate) use build::passes;
+pub(crate) use chunk::run_of;
+pub(crate) use compare::{Image, Key, change, images, same};
+pub(crate) use course::Pace;
 pub(crate) use orders::{cancel_move, held_up, move_fragment, moves};
 
 use crate::node::Node;
@@ -114,6 +117,6 @@ fn start_tasks(node: &Arc<Node>) {
 }
 
 /// How transactions of the builder behave: they give way to others soon.
-fn patience() -> BranchOptions {
+pub(crate) fn patience() -> BranchOptions {
     BranchOptions { lock_timeout: Duration::from_secs(2), ..BranchOptions::default() }
 }

@@ -74,7 +74,7 @@ async fn wait_for(node: &Node, copy: Copy, name: &str) -> Result<()> {
 
 /// Why a copy is not built any further, if so: at the node that builds it.
 pub(crate) fn held_up(node: &Node, copy: Copy) -> Option<Error> {
-    node.copies.standing(copy).filter(|standing| standing.failed)?.error
+    node.splits.given_up(copy.0).or_else(|| node.copies.standing(copy).filter(|standing| standing.failed)?.error)
 }
 
 /// Gives a move up.
@@ -127,5 +127,6 @@ pub(crate) fn moves(node: &Node) -> Vec<MoveInfo> {
             all.extend(fragment.behind.iter().map(|(to, b)| show(table, at, *to, b.replaces, true)));
         }
     }
+    all.extend(node.splits.moves());
     all
 }

@@ -115,8 +115,8 @@ impl Member {
 /// A table as the log has it. The list of its fragments may be long, and matters to a copy only where there is one, or one is adopted.
 pub(super) fn logged(table: &Table) -> Result<String> {
     let matters = table.fragments.len() == 1 || table.fragments.iter().any(|fragment| !fragment.adopted.is_empty());
-    let fragments = if matters { table.fragments.clone() } else { vec![] };
-    serde_json::to_string(&Table { fragments, ..table.clone() })
+    let fragments = if matters { table.fragments.clone() } else { Default::default() };
+    serde_json::to_string(&Table { fragments, splitting: Default::default(), ..table.clone() })
         .map_err(|error| Error::internal(format!("table \"{}\" cannot be logged: {error}", table.name)))
 }
 

@@ -388,10 +388,11 @@ fn table(id: RelationId, group: &str, declares_key: bool) -> Arc<Table> {
         checks: vec![],
         foreign_keys: vec![],
         fragmentation: Fragmentation::None,
-        fragments: vec![],
+        fragments: Default::default(),
         replication: Replication::All,
         read_balance: ReadBalance::RoundRobin,
         on_replica_down: OnReplicaDown::Refuse,
+        splitting: Default::default(),
     })
 }
 

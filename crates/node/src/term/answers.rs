@@ -58,6 +58,11 @@ impl Answerer for Node {
                 self.advisory.give(who, &locks);
                 wire::encode(epoch, &())
             }
+            Question::Loads(tables) => wire::encode(epoch, &self.splits.meters.read(tables.as_deref())),
+            Question::ResetLoads => {
+                self.splits.meters.reset();
+                wire::encode(epoch, &())
+            }
             Question::Groups => wire::encode(epoch, &self.groups().await),
             Question::Elect(group, policy) => wire::encode(epoch, &self.elect(&group, policy.as_deref()).await?),
             Question::Position(sequence) => wire::encode(epoch, &self.sequence_position(sequence).await?),

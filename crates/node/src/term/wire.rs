@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// The newest version of this format, and the first one.
-const VERSION: u8 = 5;
+const VERSION: u8 = 6;
 const FIRST: u8 = 1;
 
 /// What a lock between nodes is about.
@@ -130,6 +130,10 @@ pub(crate) enum Question {
     Groups,
     /// `GroupElection`: of a group's leader, by a policy.
     Elect(String, Option<String>),
+    /// `Vec<Reading>`: what this node's transactions have asked of fragments: those of some tables, with samples of keys, or all.
+    Loads(Option<Vec<RelationId>>),
+    /// `()`: that is counted anew.
+    ResetLoads,
 }
 
 impl Question {
@@ -140,6 +144,7 @@ impl Question {
             Question::Stamps => 3,
             Question::TakeAdvisory(..) | Question::GiveAdvisory(..) => 4,
             Question::Groups | Question::Elect(..) => 5,
+            Question::Loads(_) | Question::ResetLoads => 6,
             _ => FIRST,
         }
     }
@@ -242,6 +247,8 @@ mod tests {
             encode(9, &Heard::Lease(8, of_late)),
             encode(9, &Turn::Open),
             encode(9, &Turn::Use),
+            question(9, &Question::Loads(Some(vec![table]))),
+            question(9, &Question::ResetLoads),
         ];
         let hex = |message: Bytes| message.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let said = said.into_iter().map(|message| message.map(hex)).collect::<Result<Vec<_>>>()?;

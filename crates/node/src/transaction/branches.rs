@@ -178,6 +178,7 @@ impl Txn {
             .collect();
         for (table, at) in &read {
             self.note(&FragmentRef { table: table.clone(), at: *at });
+            self.node.splits.meters.count_scan(table, *at, None);
         }
         let serves = move |txn: &Txn| read.iter().try_for_each(|(table, at)| txn.check_serves(table, *at, site));
         let batches = self.read_at(&open, serves, move |branch| branch.query(query))?;

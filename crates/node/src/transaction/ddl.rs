@@ -16,7 +16,7 @@ use crate::rows;
 use crate::term::Resource;
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, Fragment, FragmentBounds, IndexId, NewForeignKey, RelationId, Result,
-    SiteId, SqlType, Table, TableChange, Value,
+    SiteId, SqlType, SuccessionStep, Table, TableChange, Value,
 };
 use atoll_ports::cluster::TableLock;
 use atoll_ports::site::{Branch, Isolation, KeyRange, LockMode, Replica, ScanRequest};
@@ -30,7 +30,7 @@ use std::sync::atomic::Ordering;
 const BATCH: usize = 8192;
 
 /// Rows in chunks.
-pub(super) type Chunks = BoxStream<'static, Result<Vec<Vec<Value>>>>;
+pub(crate) type Chunks = BoxStream<'static, Result<Vec<Vec<Value>>>>;
 
 /// Columns of all rows of a copy, in an index's order or the key's.
 pub(super) fn columns_of(
@@ -151,7 +151,7 @@ pub(super) fn copies(catalog: &Catalog) -> impl Iterator<Item = Purge> {
         let (id, sites) = (f.id, f.copies().filter(|site| !f.adopted.contains_key(site) || catalog.is_group(*site)));
         sites.map(|site| (site, id)).collect::<Vec<_>>()
     };
-    catalog.tables.values().flat_map(move |t| t.fragments.iter().flat_map(made))
+    catalog.tables.values().flat_map(move |t| t.fragments.iter().chain(t.heirs()).flat_map(made))
 }
 
 impl Txn {
@@ -171,6 +171,9 @@ impl Txn {
             return Err(groups::uncommitted());
         }
         let next = base.apply(&command)?;
+        if next.has_successions() && !base.has_successions() {
+            self.node.check_all_know_heirs().await?;
+        }
         self.node.next_object.fetch_max(next.next_id, Ordering::Relaxed);
         if let Some(term) = &self.node.term {
             term.note(Resource::Catalog, u64::from(next.next_id));
@@ -184,7 +187,11 @@ impl Txn {
         self.try_altered_sites(&ddl.current, &next).await?;
         self.check_groups(&ddl.current, &next, &command).await?;
         let next = Arc::new(next);
-        self.define_copies(&ddl.current, &next).await?;
+        match command {
+            // Heirs have their storage from the beginning, and nothing else changes.
+            CatalogCommand::Succession { .. } => self.define_heirs(&ddl.current, &next).await?,
+            _ => self.define_copies(&ddl.current, &next).await?,
+        }
         self.take_adopted(&ddl.current, &next, &command).await?;
         self.reach_emptied(&ddl.current, &command).await?;
         self.fill_indexes(&ddl.current, &next).await?;
@@ -409,7 +416,7 @@ impl Txn {
     }
 
     /// Columns of all rows of a fragment as they are now, in an index's order or the key's, in chunks. The caller has locked the table exclusively.
-    pub(super) async fn stored_columns(
+    pub(crate) async fn stored_columns(
         &self,
         table: &Arc<Table>,
         at: usize,
@@ -435,7 +442,7 @@ impl Txn {
         let Some(default) = old.fragments.iter().position(|f| f.bounds == FragmentBounds::Default) else {
             return Ok(());
         };
-        let positions = old.fragmentation_positions();
+        let positions = old.placing_positions();
         let mut rows = self.stored_columns(old, default, None, &positions).await?;
         while let Some(batch) = rows.try_next().await? {
             for values in batch {
@@ -474,7 +481,12 @@ fn changed_tables(before: &Definitions, next: &Catalog, command: &CatalogCommand
         .map(|(id, _)| *id)
         .collect();
     // Who writes a child's row has locked its parent's, at the parent's first copy.
-    if matches!(command, CatalogCommand::PromoteCopy { .. } | CatalogCommand::SetBehind { .. }) {
+    if matches!(
+        command,
+        CatalogCommand::PromoteCopy { .. }
+            | CatalogCommand::SetBehind { .. }
+            | CatalogCommand::Succession { step: SuccessionStep::Switch, .. }
+    ) {
         let refers = |t: &&Arc<Table>| t.foreign_keys.iter().any(|key| changed.contains(&key.parent));
         let children: Vec<RelationId> = next.tables.values().filter(refers).map(|t| t.id).collect();
         changed.extend(children);

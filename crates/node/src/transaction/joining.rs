@@ -20,11 +20,17 @@ impl Txn {
         images: &[Image],
     ) -> Result<()> {
         let replica = Self::replica(table, at, site)?;
-        let branch = self.branch_at(site).await?;
+        self.close_commits(&replica).await?;
+        self.write_images(&replica, stale, images).await
+    }
+
+    /// The same at a copy at which no commit that concerns these rows is half done.
+    pub(super) async fn write_images(&self, replica: &Replica, stale: bool, images: &[Image]) -> Result<()> {
+        let (table, branch) = (&replica.table, self.branch_at(replica.site).await?);
         let keys: Vec<Vec<Value>> = images.iter().map(|image| image.key.clone()).collect();
-        let there = self.newest_there(&replica, &*branch, &keys).await?;
+        let there = self.lock_newest(replica, &*branch, &keys).await?;
         let changes = images.iter().zip(there).filter_map(|(image, row)| copies::change(row, image.row.clone()));
-        self.apply_image(&replica, &*branch, stale, changes.collect()).await.map_err(|error| match error.kind() {
+        self.apply_image(replica, &*branch, stale, changes.collect()).await.map_err(|error| match error.kind() {
             // The serving copies have taken the row: here is one that this transaction's snapshot does not show.
             ErrorKind::UniqueViolation => Error::new(
                 ErrorKind::SerializationFailure,
@@ -43,6 +49,15 @@ impl Txn {
         keys: &[Vec<Value>],
     ) -> Result<Vec<Option<Row>>> {
         self.close_commits(replica).await?;
+        self.lock_newest(replica, branch, keys).await
+    }
+
+    async fn lock_newest(
+        &self,
+        replica: &Replica,
+        branch: &dyn Branch,
+        keys: &[Vec<Value>],
+    ) -> Result<Vec<Option<Row>>> {
         let locked = branch.lock(replica, keys, LockMode::Exclusive, LockWait::Wait).await?;
         let mut rows = Vec::with_capacity(keys.len());
         for (locked, key) in locked.into_iter().zip(keys) {
@@ -191,19 +206,22 @@ impl Txn {
             || self.state.lock().ddl.is_some()
     }
 
-    /// A fragment that is gone, or was emptied, is read as it was.
+    /// A fragment that is gone, or was emptied, is read as it was; but not one whose rows may live on in heirs.
     fn check_copy(&self, table: &Arc<Table>, at: usize, good: impl Fn(Route<'_>) -> bool) -> Result<()> {
         let newest = self.node.definitions.load();
+        let Some(now) = newest.tables.get(&table.id) else { return Ok(()) };
         let id = table.fragments.get(at).map(|f| f.id);
-        let now = newest.tables.get(&table.id).and_then(|t| Route::of(t, t.fragment_position(id?)?));
-        if now.is_none_or(good) {
-            return Ok(());
-        }
-        Err(Error::new(
-            ErrorKind::SerializationFailure,
-            format!("copies of table \"{}\" have changed places since the statement began", table.name),
-        )
-        .hint("Run the transaction again.")
-        .table(&table.name))
+        let what = match id.and_then(|id| Route::of(now, now.fragment_position(id)?)).map(good) {
+            Some(false) => format!("copies of table \"{}\" have changed places", table.name),
+            None if now.splitting.generation != table.splitting.generation => {
+                format!("fragments of table \"{}\" were split or merged", table.name)
+            }
+            _ => return Ok(()),
+        };
+        let error = Error::new(ErrorKind::SerializationFailure, format!("{what} since the statement began"))
+            .hint("Run the transaction again.")
+            .table(&table.name);
+        // Who has no table's lock has only read.
+        Err(if self.held.lock().is_empty() { error.before_any_effect() } else { error })
     }
 }

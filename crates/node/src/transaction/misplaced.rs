@@ -51,7 +51,7 @@ async fn by_row(copy: &Replica, branch: &dyn Branch, parent: Option<Parent>) -> 
         (FragmentBounds::Derived(_), None) => return Err(Error::internal("rows that lie with a parent's, without it")),
         _ => None,
     };
-    let (key, place) = (table.key_positions(), table.fragmentation_positions());
+    let (key, place) = (table.key_positions(), table.placing_positions());
     let mut found: Option<Misplaced> = None;
     let mut rows = columns_of(branch, copy, None, &[key.clone(), place].concat())?;
     while let Some(chunk) = rows.try_next().await? {

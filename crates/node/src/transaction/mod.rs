@@ -11,6 +11,7 @@ mod ddl;
 mod deferred;
 mod foreign;
 mod groups;
+mod heirs;
 mod joining;
 mod misplaced;
 mod outgoing;
@@ -284,6 +285,7 @@ impl Transaction for Txn {
 
     async fn get(&self, fragment: &FragmentRef, key: &[Value]) -> Result<Option<Row>> {
         self.note(fragment);
+        self.node.splits.meters.count_key(&fragment.table, fragment.at, key);
         let replica = self.replica_for_read(fragment)?;
         let branch = self.branch_for_read(replica.site).await?;
         self.check_serves(&fragment.table, fragment.at, replica.site)?;
@@ -295,6 +297,7 @@ impl Transaction for Txn {
         // The version of what is read is told of the transaction's snapshot, but for databases.
         let may_be_outside = !self.notes.load(Ordering::Relaxed) || self.node.term.is_none();
         if may_be_outside && let Some((site, replica)) = self.site_to_read(fragment)? {
+            self.node.splits.meters.count_key(&fragment.table, fragment.at, key);
             let row = self.noting_loss(replica.site, self.read_committed(&*site, &replica, key, wanted).await)?;
             self.check_serves(&fragment.table, fragment.at, replica.site)?;
             return Ok(row);
@@ -304,6 +307,7 @@ impl Transaction for Txn {
 
     fn scan(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<(SiteId, BatchStream)> {
         self.note(fragment);
+        self.node.splits.meters.count_scan(&fragment.table, fragment.at, Some(&request));
         self.scan_copy(fragment, request)
     }
 

@@ -111,7 +111,7 @@ impl Txn {
     }
 
     /// The parent of a derived table, and the value by which a row refers to it.
-    fn parent_of<'a>(&self, table: &Table, row: &'a [Value]) -> Result<(Arc<Table>, &'a Value)> {
+    pub(super) fn parent_of<'a>(&self, table: &Table, row: &'a [Value]) -> Result<(Arc<Table>, &'a Value)> {
         let Fragmentation::Derived { parent, column, .. } = &table.fragmentation else {
             return Err(Error::internal("only rows of derived tables lie with a parent"));
         };

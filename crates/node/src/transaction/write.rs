@@ -6,7 +6,7 @@
 
 use super::foreign::{ParentOrder, missing_parent};
 use super::placement::Describe;
-use super::{Route, Txn};
+use super::{Route, Txn, heirs};
 use crate::copies;
 use crate::definitions::Definitions;
 use atoll_model::{ColumnId, Error, ErrorKind, IndexId, RelationId, Result, Row, Table, Value};
@@ -70,7 +70,7 @@ impl Txn {
         if self.definitions().at_broker(table.id).is_some() {
             return self.state.lock().outgoing.add(table, changes);
         }
-        let placing = table.fragmentation_positions();
+        let placing = table.placing_positions();
         let mut placed = Vec::with_capacity(changes.len());
         for change in changes {
             let (from, to) = match &change {
@@ -97,6 +97,7 @@ impl Txn {
         let (table, at) = (&fragment.table, fragment.at);
         let replica = Self::first_replica(table, at)?;
         if Self::route(table, at)?.only().is_none()
+            || table.succession_of(at).is_some()
             || !self.node.sites.get(replica.site)?.site.updates_rows()
             || set.iter().any(|(position, _)| concerns_others(table, *position))
         {
@@ -107,6 +108,7 @@ impl Txn {
         self.hold(table.id, TableLock::Write).await?;
         self.check_current(table).map_err(Error::before_any_effect)?;
         self.changes(&table.fragments[at]);
+        self.node.splits.meters.count_key(table, at, key);
         let outcome = self.branch_at(replica.site).await?.update_row(&replica, key, set).await;
         if matches!(outcome, Ok(true)) {
             self.node.sites.get(replica.site)?.written.count_update();
@@ -185,8 +187,13 @@ impl Txn {
         let replaces = placed.iter().any(|p| p.from.is_some());
         let waiting = definitions.topics.get(&table.id).map_or(&[][..], |topic| &topic.waiting);
         let events = if waiting.is_empty() { vec![] } else { new_keys(table, &placed) };
+        let inheritance = heirs::inheritance(table, &placed)?;
         self.apply_placed(table, placed).await?;
         self.check_all_elsewhere(table, &spanning, &uniques).await?;
+        // Only now: the heir of two fragments cannot take a value that both have.
+        if let Some(changes) = inheritance {
+            Box::pin(self.write_heirs(table, changes)).await?;
+        }
         for some in lookups.chunks(self.lookups_at_once()) {
             if let [x] = some {
                 self.check_parent(table, &references[x.what], x, &definitions).await?;
@@ -312,6 +319,7 @@ impl Txn {
             return Err(Error::internal(format!("a fragment of table \"{}\" has no copy", table.name)));
         };
         self.changes(&table.fragments[at]);
+        self.node.splits.meters.count_changes(table, at, &changes);
         let images = (!joining.is_empty()).then(|| changes.clone());
         for site in others {
             let replica = Self::replica(table, at, *site)?;

@@ -392,18 +392,19 @@ fn first_words(text: &str) -> String {
 fn set_option(option: &SqlOption) -> Result<TableChange> {
     let refused = |name: &str| {
         Err(Error::unsupported(format!("ALTER TABLE … SET ({name} = …) is not supported"))
-            .hint("ALTER TABLE … SET takes the options on_replica_down and cache_ttl."))
+            .hint("ALTER TABLE … SET takes the options on_replica_down, auto_split and cache_ttl."))
     };
     let SqlOption::KeyValue { key, value } = option else { return refused(&option.to_string()) };
     let name = fold(key);
     let value = match value {
-        Expr::Value(value) => value.clone().into_string(),
+        Expr::Value(value) => value.clone().into_string().or_else(|| Some(value.to_string())),
         Expr::Identifier(word) => Some(fold(word)),
         _ => None,
     };
     let value = value.unwrap_or_default();
     match name.as_str() {
         "on_replica_down" => super::options::on_replica_down(&value).map(TableChange::SetOnReplicaDown),
+        "auto_split" => super::options::truth(&name, &value).map(TableChange::SetAutoSplit),
         "cache_ttl" => super::options::period(&name, &value).map(TableChange::SetCacheTtl),
         _ => refused(&name),
     }

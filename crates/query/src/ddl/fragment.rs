@@ -99,6 +99,7 @@ pub(super) fn allocate(
     if let Some(choice) = options.on_replica_down {
         table.on_replica_down = choice;
     }
+    table.auto_split = options.auto_split.unwrap_or_default();
     table.cache_ttl = options.cache_ttl.flatten();
     Ok(())
 }
@@ -181,6 +182,7 @@ impl Binder<'_> {
             || options.colocate_with.is_some()
             || options.read_balance.is_some()
             || options.on_replica_down.is_some()
+            || options.auto_split.is_some()
             || options.cache_ttl.is_some()
             || options.replicas.is_some()
             || !options.group.is_empty()

@@ -25,7 +25,7 @@ mod types;
 pub(crate) use create::collect_ctes;
 pub use create::columns_from_schema;
 pub use expression::columns_of;
-pub(crate) use expression::refuse_subqueries;
+pub(crate) use expression::{constant, refuse_subqueries};
 pub(crate) use roles::{alter_role, create_role};
 pub use types::{reduced_digits, sql_type};
 
@@ -214,6 +214,7 @@ pub fn bind(statement: &Statement, catalog: &Catalog, state: &SessionState) -> R
         Statement::MoveFragment { .. }
         | Statement::CancelMove { .. }
         | Statement::AddNode(_)
+        | Statement::Splitting(_)
         | Statement::Rebalance(_) => return Ok(None),
         // What they do depends on who asks: `privileges` binds them.
         Statement::Grant(_)

@@ -24,6 +24,8 @@ pub struct TableOptions {
     pub read_balance: Option<ReadBalance>,
     /// `on_replica_down`
     pub on_replica_down: Option<OnReplicaDown>,
+    /// `auto_split`
+    pub auto_split: Option<bool>,
     /// `cache_ttl`, in seconds; `Some(None)`: no answers are kept.
     pub cache_ttl: Option<Option<u64>>,
     /// `colocate_with`
@@ -86,6 +88,7 @@ pub fn read(options: &[(String, String)], tablespace: Option<&String>) -> Result
                 });
             }
             "on_replica_down" => made.on_replica_down = Some(on_replica_down(value)?),
+            "auto_split" => made.auto_split = Some(truth(name, value)?),
             "cache_ttl" => made.cache_ttl = Some(period(name, value)?),
             "colocate_with" => made.colocate_with = Some(name_in_option(value)),
             "colocate_on" => made.colocate_on = Some(name_in_option(value)),
@@ -108,7 +111,7 @@ pub fn read(options: &[(String, String)], tablespace: Option<&String>) -> Result
             name if name.starts_with("autovacuum_") || name.starts_with("toast.") || name.starts_with("toast_") => {}
             _ => {
                 return Err(invalid(format!("unrecognized parameter \"{name}\"")).hint(
-                    "Options of tables: fragments, replicas, sites, replication, quorum, failures, election, read_balance, on_replica_down, cache_ttl, colocate_with, colocate_on.",
+                    "Options of tables: fragments, replicas, sites, replication, quorum, failures, election, read_balance, on_replica_down, auto_split, cache_ttl, colocate_with, colocate_on.",
                 ));
             }
         }
@@ -133,6 +136,12 @@ pub(super) fn on_replica_down(value: &str) -> Result<OnReplicaDown> {
         _ => Err(invalid(format!("invalid value for option \"on_replica_down\": \"{value}\""))
             .detail("Valid values: refuse, catch_up.")),
     }
+}
+
+/// The value of an option that is on or off.
+pub(super) fn truth(name: &str, value: &str) -> Result<bool> {
+    atoll_model::text::parse_bool(value)
+        .map_err(|_| invalid(format!("invalid value for boolean option \"{name}\": \"{value}\"")))
 }
 
 /// An interval in seconds; `None`: none.

@@ -44,6 +44,9 @@ impl Binder<'_> {
         if !table.foreign_keys.is_empty() || self.catalog.tables.values().any(|t| child(t)) {
             return Err(refuse("it takes part in foreign keys or co-location"));
         }
+        if table.fragments.are_salted() {
+            return Err(refuse("a key of it is salted"));
+        }
         let mut sites: Vec<String> = vec![];
         for id in table.fragments.iter().flat_map(|f| &f.replicas) {
             if let Some(site) = self.catalog.sites.get(id)
@@ -100,6 +103,7 @@ impl Binder<'_> {
             group: Default::default(),
             read_balance: table.read_balance,
             on_replica_down: table.on_replica_down,
+            auto_split: table.splitting.auto,
             cache_ttl: self.catalog.cache_ttls.get(&table.id).copied(),
             adopted: None,
         };

@@ -173,7 +173,7 @@ impl Plan {
         }
         let placement = match &table.fragmentation {
             Fragmentation::Derived { direct: false, .. } => None,
-            _ => table.fragmentation_positions().iter().map(|p| key_positions.iter().position(|k| k == p)).collect(),
+            _ => table.placing_positions().iter().map(|p| key_positions.iter().position(|k| k == p)).collect(),
         };
         Some(Plan { catalog: catalog.clone(), table, key, placement, action })
     }

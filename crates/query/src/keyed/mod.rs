@@ -26,7 +26,7 @@ pub(crate) struct Plan {
     table: Arc<Table>,
     /// One for each key column, in key order.
     key: Vec<Source>,
-    /// Positions, within the key, of the columns that fragmentation looks at; `None`: the key does not tell the fragment.
+    /// Positions, within the key, of the columns that place a row; `None`: the key does not tell the fragment.
     placement: Option<Vec<usize>>,
     action: Action,
 }

@@ -106,6 +106,7 @@ fn may_apply(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Result<
         | CatalogCommand::PromoteCopy { .. }
         | CatalogCommand::SetBehind { .. }
         | CatalogCommand::Rejoin { .. } => administrator(catalog, role, "move a fragment"),
+        CatalogCommand::Succession { .. } => administrator(catalog, role, "split a fragment"),
         CatalogCommand::CreateTable(new) => create_table(new, catalog, role),
         CatalogCommand::CreateFragment { table, fragment } => {
             if fragment.adopted.is_some() {
@@ -140,6 +141,7 @@ fn may_apply(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Result<
                 | TableChange::SetDefault { .. }
                 | TableChange::SetNotNull { .. }
                 | TableChange::SetOnReplicaDown(_)
+                | TableChange::SetAutoSplit(_)
                 | TableChange::SetCacheTtl(_)
                 | TableChange::AddCheck { .. }
                 | TableChange::DropConstraint { .. } => Ok(()),

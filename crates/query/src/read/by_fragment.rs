@@ -53,7 +53,7 @@ impl ByFragment {
     /// The first phase over one fragment.
     pub(crate) fn of_fragment(&self, at: usize) -> Result<LogicalPlan> {
         let mut table = self.table.clone();
-        table.fragment = Some(at);
+        table.fragments = Some(vec![at]);
         let source = provider_as_source(Arc::new(table));
         let narrowed = self.partial.clone().transform_up(|mut node| {
             if let LogicalPlan::TableScan(scan) = &mut node {

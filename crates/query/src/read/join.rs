@@ -218,7 +218,13 @@ pub(super) fn partners(
     for (a, fragment) in left.fragments.iter().enumerate() {
         // One without its like would make the two splits differ.
         let b = right.fragments.iter().position(|f| f.bounds == fragment.bounds)?;
-        pairs.push((a, b));
+        match fragment.bounds.salted_key() {
+            // Each table spreads the key's rows by its own primary key.
+            Some(key) => {
+                pairs.extend(right.fragments.buckets_of(&key.iter().collect::<Vec<_>>()).into_iter().map(|b| (a, b)))
+            }
+            None => pairs.push((a, b)),
+        }
     }
     Some(pairs)
 }

@@ -38,8 +38,8 @@ pub(crate) struct Binding {
 pub(crate) struct AtollTable {
     /// Its definition.
     pub(crate) table: Arc<Table>,
-    /// Position of the fragment that was named in place of the table.
-    pub(crate) fragment: Option<usize>,
+    /// Positions of the fragments that are meant, where one was named in place of the table: it, and the buckets of keys within its bounds.
+    pub(crate) fragments: Option<Vec<usize>>,
     /// Positions of the columns that can be seen.
     pub(crate) visible: Arc<[usize]>,
     /// What localization found.
@@ -51,7 +51,7 @@ impl fmt::Debug for AtollTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("AtollTable")
             .field("table", &self.table.name)
-            .field("fragment", &self.fragment)
+            .field("fragments", &self.fragments)
             .finish_non_exhaustive()
     }
 }
@@ -66,7 +66,8 @@ impl AtollTable {
             column.ty.field(&column.name, !column.not_null)
         };
         let schema = Arc::new(Schema::new(visible.iter().map(field).collect::<Vec<_>>()));
-        AtollTable { table, fragment, visible, bound: None, schema }
+        let fragments = fragment.map(|at| table.fragments.with_buckets(at));
+        AtollTable { table, fragments, visible, bound: None, schema }
     }
 
     /// The same, bound.
@@ -82,17 +83,14 @@ impl AtollTable {
 
     /// Positions of all fragments that the name stands for.
     pub(crate) fn all_fragments(&self) -> Vec<usize> {
-        match self.fragment {
-            Some(at) => vec![at],
-            None => (0..self.table.fragments.len()).collect(),
-        }
+        self.fragments.clone().unwrap_or_else(|| (0..self.table.fragments.len()).collect())
     }
 
     /// The fragments that can hold rows for which the predicates are true.
     pub(crate) fn reduce(&self, filters: &[Expr]) -> Vec<usize> {
         let mut kept = predicate::reduce(&self.table, filters);
-        if let Some(at) = self.fragment {
-            kept.retain(|k| *k == at);
+        if let Some(meant) = &self.fragments {
+            kept.retain(|at| meant.contains(at));
         }
         kept
     }

@@ -138,6 +138,7 @@ impl Memory {
             replication: Replication::All,
             read_balance: ReadBalance::RoundRobin,
             on_replica_down: Default::default(),
+            splitting: Default::default(),
         };
         for row in rows {
             let at = match table.place(&row) {

@@ -11,7 +11,9 @@ use super::tallies::Tallies;
 use super::{StatementTotals, Totals};
 use crate::pg::{AdvisoryCall, SessionAccess};
 use crate::privileges::{self, Footing, Identity};
-use atoll_model::{Error, ErrorKind, FragmentId, Privileges, RelationId, Result, Row, Sequence, SiteId, Table};
+use atoll_model::{
+    Error, ErrorKind, FragmentId, Privileges, RelationId, Result, Row, Securable, Sequence, SiteId, Table,
+};
 use atoll_ports::cluster::{Cluster, Transaction};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -139,6 +141,11 @@ impl SessionAccess for Access {
             )),
             found => Ok(found.is_some()),
         }
+    }
+
+    fn may_read(&self, table: RelationId) -> bool {
+        let held = self.footing().in_force().privileges_of(&self.who.current_user, Securable::Relation(table));
+        held.contain(Privileges::SELECT)
     }
 
     fn statements(&self) -> Vec<StatementTotals> {

@@ -80,13 +80,18 @@ pub(crate) fn is_own_control(statement: &Statement) -> bool {
             | Statement::MoveFragment { .. }
             | Statement::CancelMove { .. }
             | Statement::AddNode(_)
+            | Statement::Splitting(_)
             | Statement::Rebalance(_)
     )
 }
 
 /// The result columns of such a statement.
 pub(crate) fn own_columns(statement: &Statement) -> Vec<ResultColumn> {
-    if matches!(statement, Statement::Verify { .. }) { super::verify::columns() } else { vec![] }
+    match statement {
+        Statement::Verify { .. } => super::verify::columns(),
+        Statement::Splitting(statement) => super::splits::columns(statement),
+        _ => vec![],
+    }
 }
 
 /// The result columns of SHOW.
@@ -147,6 +152,7 @@ impl SqlSession {
                         txn.set_constraints(names.as_deref(), *deferred).await?;
                         done("SET CONSTRAINTS")
                     }
+                    Statement::Splitting(statement) => self.split(statement).await,
                     Statement::AddNode(address) => self.add_node(address).await,
                     Statement::Rebalance(order) => self.rebalance(*order).await,
                     Statement::Analyze { tables } => self.known_tables(tables).and_then(|()| done("ANALYZE")),

@@ -38,7 +38,8 @@ pub(super) async fn locate(
     }
     match read(&table.fragmentation_positions()) {
         Ok(values) if !matches!(table.fragmentation, Fragmentation::Derived { .. }) => {
-            Ok(table.place_key(&values.iter().collect::<Vec<_>>()))
+            // A salted key alone has no one fragment.
+            Ok(table.fragments.find(&values.iter().collect::<Vec<_>>(), &[]))
         }
         _ => key.map(|_| None),
     }

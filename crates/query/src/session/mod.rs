@@ -37,6 +37,7 @@ mod role;
 mod set;
 pub(crate) mod settings;
 mod shared;
+mod splits;
 pub(crate) mod sql;
 mod tallies;
 mod tally;
@@ -242,7 +243,11 @@ impl SqlSession {
             };
             // DDL came between the statement's beginning and its lock on the table, which it now has.
             match done {
-                Err(e) if e.is_before_any_effect() && attempt < MAX_ATTEMPTS && may_begin_anew(&txn, &bound) => {
+                Err(e)
+                    if e.is_before_any_effect()
+                        && attempt < MAX_ATTEMPTS
+                        && may_begin_anew(&txn, &bound, reads_once) =>
+                {
                     attempt += 1;
                     begun = txn.begin_statement().await;
                 }
@@ -393,11 +398,11 @@ fn is_between_terms(error: &Error) -> bool {
 }
 
 /// Whether a statement that has done nothing yet may look at a newer catalog. A WITH may have changed rows in another part.
-fn may_begin_anew(txn: &Arc<dyn Transaction>, bound: &Bound) -> bool {
+fn may_begin_anew(txn: &Arc<dyn Transaction>, bound: &Bound, reads_once: bool) -> bool {
     let one = match (&bound.kind, bound.statement.as_ref()) {
         (Kind::Keyed(_) | Kind::Copy, _) => true,
         (Kind::Change, Statement::Sql(ast)) => !matches!(ast.as_ref(), Ast::Query(_)),
-        _ => false,
+        _ => reads_once,
     };
     one && txn.options().isolation == Isolation::ReadCommitted
 }

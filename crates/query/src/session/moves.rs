@@ -54,7 +54,7 @@ impl SqlSession {
         Ok(Execution::Done { tag, rows: None })
     }
 
-    fn outside_of_blocks(&self, tag: &str) -> Result<()> {
+    pub(super) fn outside_of_blocks(&self, tag: &str) -> Result<()> {
         if self.current.is_explicit() || self.current.txn().is_some_and(|txn| txn.has_writes()) {
             let message = format!("{tag} cannot run inside a transaction block");
             return Err(Error::new(ErrorKind::ActiveTransaction, message));

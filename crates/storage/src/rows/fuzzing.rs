@@ -244,10 +244,11 @@ fn codec(columns: &[(u16, SqlType)], indexes: Vec<Index>) -> TableCodec {
         checks: vec![],
         foreign_keys: vec![],
         fragmentation: Fragmentation::None,
-        fragments: vec![],
+        fragments: Default::default(),
         replication: Replication::All,
         read_balance: ReadBalance::RoundRobin,
         on_replica_down: Default::default(),
+        splitting: Default::default(),
     };
     TableCodec::new(Arc::new(table)).expect("the key and the indexes name columns of the table")
 }

@@ -11,6 +11,8 @@
 //!
 //! Invariant: a table's definition goes to a node once; from then on it is meant by its number.
 
+mod early;
+
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, SiteId, Table, Value};
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::site::{BranchOptions, KeyRange, LockMode, LockWait, PreparedName, RowChange, ScanRequest};
@@ -179,8 +181,8 @@ pub(super) struct At {
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) enum Definition {
     None,
-    /// For nodes of version 2, which read the fields of [`Table`] that there were then, and no others: when it gets another one, [`FIRST`] becomes 3.
-    Early(Box<Table>),
+    /// For nodes of version 2, which read the fields of [`Table`] that there were then, and no others.
+    Early(#[serde(with = "early")] Box<Table>),
     /// As catalogs are stored, so that nodes understand each other whose tables have more properties, or fewer.
     Stored(#[serde(with = "stored")] Box<Table>),
 }
@@ -188,7 +190,7 @@ pub(super) enum Definition {
 impl Definition {
     /// For a node that understands this version.
     pub(super) fn new(table: &Table, version: u16) -> Definition {
-        let table = Box::new(Table { fragments: vec![], ..table.clone() });
+        let table = Box::new(Table { fragments: Default::default(), splitting: Default::default(), ..table.clone() });
         if version < 3 { Definition::Early(table) } else { Definition::Stored(table) }
     }
 

@@ -19,6 +19,7 @@ impl Catalog {
             TableChange::RenameColumn { from, to } => self.rename_column(&mut table, from, to)?,
             TableChange::Rename(to) => self.rename_table(&mut table, to)?,
             TableChange::SetOnReplicaDown(choice) => return self.set_on_replica_down(&stored, *choice),
+            TableChange::SetAutoSplit(auto) => self.set_auto_split(&mut table, *auto)?,
             TableChange::SetCacheTtl(seconds) => {
                 self.set_cache_ttl(table.id, *seconds);
                 return Ok(());

@@ -108,6 +108,10 @@ impl Catalog {
     pub(super) fn cancel_move(&mut self, table: &str, fragment: &str) -> Result<()> {
         let (table, at) = self.fragment_named(Some(table), fragment)?;
         let (id, moved) = (table.id, &table.fragments[at]);
+        if table.succession_of(at).is_some() {
+            self.give_up(&self.co_located(id));
+            return Ok(());
+        }
         let moving = |copy: &Building| copy.replaces.is_some();
         if !moved.joining.values().chain(moved.behind.values()).any(moving) {
             return Err(state(format!("fragment \"{fragment}\" is not being moved")));

@@ -32,10 +32,11 @@ impl Catalog {
             checks: vec![],
             foreign_keys: vec![],
             fragmentation: Fragmentation::None,
-            fragments: vec![],
+            fragments: Default::default(),
             replication: new.replication,
             read_balance: new.read_balance,
             on_replica_down: new.on_replica_down,
+            splitting: Default::default(),
         };
         self.names.insert(new.name.clone(), NamedObject::Table(table.id));
         for column in &new.columns {
@@ -54,6 +55,7 @@ impl Catalog {
         let sites = new.sites.iter().map(|s| self.site_named(s)).collect::<Result<Vec<_>>>()?;
         let allocation = Allocation { sites, replicas: new.replicas };
         self.fragment_table(&mut table, new, &allocation)?;
+        self.set_auto_split(&mut table, new.auto_split)?;
         self.allocations.insert(table.id, allocation);
         self.set_cache_ttl(table.id, new.cache_ttl);
         for (name, expression) in &new.checks {

@@ -130,7 +130,11 @@ impl Catalog {
         }
         match (here, there) {
             (Location::Rule(a, cs), Location::Rule(b, ps)) => {
-                a == b && cs.len() == ps.len() && cs.iter().zip(&ps).all(|(c, p)| paired(*c, *p))
+                // Each table spreads the rows of a salted key by its own primary key.
+                a == b
+                    && !child.fragments.are_salted()
+                    && cs.len() == ps.len()
+                    && cs.iter().zip(&ps).all(|(c, p)| paired(*c, *p))
             }
             (
                 Location::Row { parent: a, parent_column: x, column: c },

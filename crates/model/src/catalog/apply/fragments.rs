@@ -9,7 +9,7 @@ use super::{limits, names};
 use crate::catalog::{Allocation, Catalog, Fragment, NamedObject, NewFragment, NewFragmentation, NewTable, Table};
 use crate::{
     ColumnId, Error, ErrorKind, FragmentBounds, FragmentId, Fragmentation, RangeBound, RelationId, Result, SiteEngine,
-    SiteId, Value,
+    SiteId, Value, compare_bounds,
 };
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -174,14 +174,8 @@ impl Catalog {
         }
         for fragment in &parent.fragments {
             let id = FragmentId(self.fresh_id()?);
-            table.fragments.push(derived_fragment(
-                &table.name,
-                &parent.name,
-                id,
-                fragment,
-                direct,
-                table.fragments.len(),
-            ));
+            let derived = derived_fragment(&table.name, &parent.name, id, fragment, direct, table.fragments.len());
+            table.fragments.push(derived);
         }
         Ok(())
     }
@@ -255,6 +249,13 @@ impl Catalog {
         let Some((table, at)) = self.fragment(name) else {
             return Err(Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist")));
         };
+        if table.fragments.with_buckets(at).len() > 1 {
+            return Err(Error::new(
+                ErrorKind::DependentObjects,
+                format!("cannot drop table {name} because a key within its bounds is salted"),
+            )
+            .hint("ALTER TABLE … UNSALT KEY brings its rows back first."));
+        }
         let mut table = (**table).clone();
         let mut users: Vec<String> = self
             .derived_from(table.id)
@@ -420,7 +421,7 @@ fn check_bounds(table: &Table, name: &str, bounds: &FragmentBounds) -> Result<()
     Ok(())
 }
 
-fn check_hash(table: &Table, name: &str, modulus: u32, remainder: u32) -> Result<()> {
+pub(super) fn check_hash(table: &Table, name: &str, modulus: u32, remainder: u32) -> Result<()> {
     if modulus == 0 {
         return Err(definition("modulus for hash partition must be an integer value greater than zero"));
     }
@@ -462,19 +463,4 @@ fn check_range_bound(bound: &[RangeBound]) -> Result<()> {
         }
     }
     Ok(())
-}
-
-fn compare_bounds(a: &[RangeBound], b: &[RangeBound]) -> Ordering {
-    for (a, b) in a.iter().zip(b) {
-        let order = match (a, b) {
-            (RangeBound::Min, RangeBound::Min) | (RangeBound::Max, RangeBound::Max) => Ordering::Equal,
-            (RangeBound::Min, _) | (_, RangeBound::Max) => Ordering::Less,
-            (RangeBound::Max, _) | (_, RangeBound::Min) => Ordering::Greater,
-            (RangeBound::Value(a), RangeBound::Value(b)) => a.compare(b).unwrap_or(Ordering::Equal),
-        };
-        if order != Ordering::Equal {
-            return order;
-        }
-    }
-    Ordering::Equal
 }

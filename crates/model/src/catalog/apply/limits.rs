@@ -12,6 +12,8 @@ pub(super) const INDEXES: usize = 256;
 pub(super) const CONSTRAINTS: usize = 1024;
 /// Fragments of a table.
 pub(super) const FRAGMENTS: usize = 4096;
+/// Buckets of a salted key.
+pub(super) const BUCKETS: u32 = 64;
 /// Values of a list fragment.
 pub(super) const LIST_VALUES: usize = 65_536;
 /// Tables; likewise views, and sequences.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 mod access;
 mod copies;
 mod groups;
+mod succession;
 mod topics;
 
 /// A catalog and what was done to it.
@@ -70,6 +71,7 @@ impl Script {
                 FragmentBounds::Hash { modulus, remainder } => format!("{remainder}/{modulus}"),
                 FragmentBounds::List(values) => format!("list of {}", values.len()),
                 FragmentBounds::Range { .. } => "range".into(),
+                FragmentBounds::Bucket { buckets, bucket, .. } => format!("bucket {bucket}/{buckets}"),
                 FragmentBounds::Derived(of) => {
                     let parents = self.catalog.tables.values().flat_map(|t| &t.fragments);
                     parents.filter(|p| p.id == *of).map(|p| format!("with {}", p.name)).collect()

@@ -17,7 +17,7 @@ impl Catalog {
         self.create_table(new)?;
         let id = self.table_named(&new.name)?.id;
         self.topics.insert(id, Topic { retention, waiting: vec![], broker: broker.cloned() });
-        Ok(())
+        if new.auto_split { self.check_may_be_split(&*self.table_named(&new.name)?) } else { Ok(()) }
     }
 
     pub(super) fn set_retention(&mut self, topic: &str, retention: Option<u64>) -> Result<()> {

@@ -4,7 +4,7 @@ use super::relations::size;
 use super::table::{Definition, b, maybe, o, t, table};
 use crate::pg::functions::definitions as def;
 use crate::rows::number;
-use atoll_model::{Endpoint, ErrorKind, Fragmentation, Returns, Row, Table, Value};
+use atoll_model::{Endpoint, ErrorKind, Fragmentation, Returns, Value};
 use std::collections::BTreeSet;
 
 pub(super) fn tables() -> Vec<Definition> {
@@ -52,32 +52,7 @@ pub(super) fn tables() -> Vec<Definition> {
                 })
                 .collect()
         }),
-        table("fragments", "fragment_id:o table_name:t name:t bounds:t sites:T rows:l bytes:l", |s| {
-            let each = |x: &Table| -> Vec<Row> {
-                x.fragments
-                    .iter()
-                    .map(|f| {
-                        let one = s.cluster.statistics(x, f.id);
-                        let sites = f
-                            .replicas
-                            .iter()
-                            .filter_map(|id| s.catalog.sites.get(id))
-                            .map(|site| t(&site.name))
-                            .collect();
-                        vec![
-                            o(f.id.0),
-                            t(&x.name),
-                            t(&f.name),
-                            t(def::bounds(s.catalog, x, &f.bounds)),
-                            Value::Array(sites),
-                            Value::Int8(one.rows as i64),
-                            Value::Int8(one.bytes as i64),
-                        ]
-                    })
-                    .collect()
-            };
-            s.catalog.tables.values().flat_map(|x| each(x)).collect()
-        }),
+        super::fragments::definition(),
         table("replicas", "fragment_id:o table_name:t fragment:t site:t state:t", |s| {
             let mut rows = vec![];
             for x in s.catalog.tables.values() {

@@ -68,7 +68,7 @@ fn placement(catalog: &Catalog, table: &Table, mut options: Vec<String>) -> Stri
     } else {
         if let Some(first) = table.fragments.first().filter(|_| !def::is_declared(catalog, table)) {
             options.push(sites(catalog, table.fragments.iter().flat_map(|fragment| &fragment.replicas)));
-            options.push(format!("fragments = {}", table.fragments.len()));
+            options.push(format!("fragments = {}", table.fragments.partitions().count()));
             options.extend((first.replicas.len() > 1).then(|| format!("replicas = {}", first.replicas.len())));
         }
         options
@@ -79,6 +79,7 @@ fn placement(catalog: &Catalog, table: &Table, mut options: Vec<String>) -> Stri
         ReadBalance::LeastLoaded => Some(option("read_balance", "least_loaded")),
         ReadBalance::Nearest => Some(option("read_balance", "nearest")),
     });
+    options.extend(table.splitting.auto.then(|| "auto_split = true".to_owned()));
     options.extend(period("cache_ttl", catalog.cache_ttls.get(&table.id).copied()));
     let by_hidden_key = table.fragmentation_positions().iter().any(|at| table.columns[*at].hidden);
     clauses(def::partition_key(table).filter(|_| !by_hidden_key), &options)
@@ -94,7 +95,7 @@ fn fragments(catalog: &Catalog, table: &Table) -> String {
     if matches!(table.fragmentation, Fragmentation::Derived { .. }) || !def::is_declared(catalog, table) {
         return String::new();
     }
-    let statements = table.fragments.iter().map(|fragment| {
+    let statements = table.fragments.partitions().map(|fragment| {
         let (name, bounds) = (quote_ident(&fragment.name), def::bounds(catalog, table, &fragment.bounds));
         let sites = sites(catalog, fragment.replicas.iter());
         format!(";\nCREATE TABLE {name} PARTITION OF {} {bounds} WITH ({sites})", quote_ident(&table.name))

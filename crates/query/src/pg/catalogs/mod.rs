@@ -6,6 +6,7 @@
 mod activity;
 mod atoll;
 mod creation;
+mod fragments;
 mod groups;
 mod information;
 mod moves;

@@ -134,7 +134,7 @@ fn fragments<'s>(s: &'s Source<'_>) -> impl Iterator<Item = (&'s Table, &'s atol
         .tables
         .values()
         .filter(|x| def::is_declared(s.catalog, x))
-        .flat_map(|x| x.fragments.iter().map(move |f| (&**x, f)))
+        .flat_map(|x| x.fragments.partitions().map(move |f| (&**x, f)))
 }
 
 /// PostgreSQL keeps foreign keys by triggers at both tables.
@@ -242,7 +242,7 @@ fn classes(s: &Source<'_>) -> Vec<Row> {
         };
         rows.push(Class { children: declared, tuples, bytes, ..class(i64::from(x.id.0), &x.name, kind) }.row());
         if declared {
-            for f in &x.fragments {
+            for f in x.fragments.partitions() {
                 let one = s.cluster.statistics(x, f.id);
                 let bounds = def::bounds(s.catalog, x, &f.bounds);
                 rows.push(
@@ -387,7 +387,7 @@ fn attributes(s: &Source<'_>) -> Vec<Row> {
         let columns: Vec<&Column> = x.columns.iter().filter(|c| !c.hidden).collect();
         let mut relations = vec![i64::from(x.id.0)];
         if def::is_declared(s.catalog, x) {
-            relations.extend(x.fragments.iter().map(|f| i64::from(f.id.0)));
+            relations.extend(x.fragments.partitions().map(|f| i64::from(f.id.0)));
         }
         for relation in relations {
             for (at, c) in (1..).zip(&columns) {

@@ -5,8 +5,9 @@ use crate::pg::{OID, VECTOR};
 use crate::read::AtollTable;
 use crate::rows;
 use async_trait::async_trait;
-use atoll_model::{Catalog, RelationId, Row, SYSTEM_SCHEMA, SqlType, Table, Value};
+use atoll_model::{Catalog, FragmentId, RelationId, Row, SYSTEM_SCHEMA, SqlType, Table, Value};
 use atoll_ports::cluster::Cluster;
+use atoll_ports::splits::FragmentLoad;
 use datafusion::arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::catalog::{SchemaProvider, Session, TableProvider};
 use datafusion::common::DataFusionError;
@@ -28,6 +29,8 @@ pub struct Source<'a> {
     pub cluster: &'a Arc<dyn Cluster>,
     /// Columns of the views, for tables that ask for them ([`Definition::with_views`]).
     pub views: BTreeMap<RelationId, Vec<(String, SqlType)>>,
+    /// The loads of fragments, for tables that ask for them ([`Definition::with_loads`]).
+    pub loads: BTreeMap<FragmentId, FragmentLoad>,
     /// The session's settings.
     pub settings: Vec<(&'static str, String)>,
     /// The session, where there is one.
@@ -63,6 +66,8 @@ pub struct Definition {
     oids: Vec<usize>,
     rows: Rows,
     views: bool,
+    /// The first of the last columns, which need the loads.
+    loads: Option<usize>,
 }
 
 impl Definition {
@@ -71,10 +76,16 @@ impl Definition {
         self.views = true;
         self
     }
+
+    /// Its columns from this one on need the loads of fragments, for which all nodes are asked.
+    pub fn with_loads(mut self, column: &str) -> Self {
+        self.loads = self.columns.iter().position(|(name, _)| *name == column);
+        self
+    }
 }
 
 /// A table with columns written as `name:type`, the type being one letter: o object id, t text, i int4, s int2, l int8, b boolean,
-/// f real, d double, z timestamptz; in upper case an array of it;
+/// f real, d double, z timestamptz, j jsonb; in upper case an array of it;
 /// v int2vector, w oidvector.
 pub fn table(name: &'static str, columns: &'static str, rows: fn(&Source<'_>) -> Vec<Row>) -> Definition {
     define(name, columns, Rows::Known(rows))
@@ -104,6 +115,7 @@ fn define(name: &'static str, columns: &'static str, rows: Rows) -> Definition {
                 "f" => SqlType::Float4,
                 "d" => SqlType::Float8,
                 "z" => SqlType::TimestampTz(None),
+                "j" => SqlType::Jsonb,
                 _ => SqlType::Text,
             };
             let vector = matches!(letter, "v" | "w");
@@ -117,7 +129,7 @@ fn define(name: &'static str, columns: &'static str, rows: Rows) -> Definition {
             (name, if array { SqlType::Array(Box::new(scalar)) } else { scalar })
         })
         .collect();
-    Definition { name, columns, vectors, oids, rows, views: false }
+    Definition { name, columns, vectors, oids, rows, views: false, loads: None }
 }
 
 /// A table that is empty, truthfully: there are no such objects.
@@ -275,9 +287,14 @@ impl TableProvider for SystemTable {
         let views = if self.definition.views { self.views(session).await? } else { BTreeMap::new() };
         let hooks = session.config_options().extensions.get::<SessionHooks>().and_then(|h| h.0.as_ref());
         let settings = hooks.map(|h| h.settings()).unwrap_or_default();
+        let is_read = |first: usize| projection.is_none_or(|columns| columns.iter().any(|at| *at >= first));
+        let loads = match self.definition.loads.filter(|first| is_read(*first)).and_then(|_| self.cluster.splitter()) {
+            Some(splitter) => splitter.loads().await.into_iter().map(|load| (load.fragment, load)).collect(),
+            None => BTreeMap::new(),
+        };
         let rows = match self.definition.rows {
             Rows::Known(rows) => {
-                rows(&Source { catalog: &self.catalog, cluster: &self.cluster, views, settings, session: hooks })
+                rows(&Source { catalog: &self.catalog, cluster: &self.cluster, views, loads, settings, session: hooks })
             }
             Rows::Asked(rows) => rows(Asking { cluster: self.cluster.clone(), session: hooks.cloned() }).await,
         };

@@ -249,6 +249,10 @@ pub fn bounds(catalog: &Catalog, table: &Table, bounds: &FragmentBounds) -> Stri
             format!("as {}", parent.map_or("its parent", |(table, at)| table.fragments[at].name.as_str()))
         }
         FragmentBounds::Default => "DEFAULT".into(),
+        FragmentBounds::Bucket { key, buckets, bucket } => {
+            let parts: Vec<String> = key.iter().enumerate().map(|(at, v)| value(v, at)).collect();
+            format!("FOR KEY ({}) BUCKET {bucket} OF {buckets}", parts.join(", "))
+        }
     }
 }
 

@@ -43,6 +43,8 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// # Errors
     /// `InsufficientPrivilege`.
     fn cancel(&self, process_id: i32) -> Result<bool>;
+    /// Whether the session may read a table.
+    fn may_read(&self, table: RelationId) -> bool;
     /// The rows of `atoll.statements`.
     fn statements(&self) -> Vec<StatementTotals>;
     /// The rows of `atoll.history`.

@@ -3,7 +3,7 @@
 //! Invariant: a statement is given to sqlparser unless its first words are ours; nothing is tried twice.
 
 use super::statement::*;
-use super::{endpoints, grants, materialized, moves, sequences, sites, topics, verify};
+use super::{endpoints, grants, materialized, moves, sequences, sites, splits, topics, verify};
 use crate::syntax::fold;
 use atoll_model::{BLOBS, SYSTEM_SCHEMA};
 use datafusion::sql::sqlparser::ast::{ObjectName, ObjectNamePart};
@@ -36,6 +36,14 @@ pub(super) fn statement(p: &mut Parser<'_>) -> Parsed<Statement> {
         ("VERIFY", _) => verify::verify(p),
         ("MOVE", "FRAGMENT") => moves::begin(p),
         ("CANCEL", "MOVE") => moves::cancel(p),
+        ("SPLIT", _) => splits::split(p),
+        ("MERGE", "FRAGMENTS") => splits::merge(p),
+        ("RESET", "FRAGMENT") => splits::reset(p),
+        ("ALTER", "TABLE")
+            if [3, 5].iter().any(|n| matches!(&*word(*n), "SALT" | "UNSALT") && word(n + 1) == "KEY") =>
+        {
+            splits::salt(p)
+        }
         ("REBALANCE", _) => moves::rebalance(p),
         ("ADD" | "DRAIN" | "REMOVE", "NODE") => moves::node(p, &first),
         ("DROP", "SITE") => {

@@ -15,12 +15,14 @@ mod moves;
 mod sequences;
 mod sites;
 mod spelling;
+mod splits;
 mod statement;
 mod stored;
 mod topics;
 mod verify;
 
 pub use spelling::Overriding;
+pub use splits::Splitting;
 pub use statement::*;
 
 use atoll_model::{Error, ErrorKind, Result};

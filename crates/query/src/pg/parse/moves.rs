@@ -60,7 +60,8 @@ pub(super) fn cancel(p: &mut Parser<'_>) -> Parsed<Statement> {
     Ok(Statement::CancelMove { fragment, table })
 }
 
-fn fragment(p: &mut Parser<'_>) -> Parsed<(String, Option<String>)> {
+/// `fragment [OF table]`
+pub(super) fn fragment(p: &mut Parser<'_>) -> Parsed<(String, Option<String>)> {
     let name = fold(&p.parse_identifier()?);
     let table = if eat(p, "OF") { Some(fold(&p.parse_identifier()?)) } else { None };
     Ok((name, table))

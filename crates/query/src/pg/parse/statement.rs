@@ -73,6 +73,8 @@ pub enum Statement {
     AddNode(String),
     /// REBALANCE, DRAIN NODE, REMOVE NODE
     Rebalance(RebalanceOrder),
+    /// SPLIT FRAGMENT, MERGE FRAGMENTS, SALT KEY and their like
+    Splitting(super::Splitting),
     /// DROP SITE
     DropSite {
         /// Their names.

@@ -80,7 +80,12 @@ impl Compiler<'_> {
             Some(projection) => projection.iter().map(|at| table.visible[*at]).collect(),
             None => table.visible.to_vec(),
         };
-        Some(Scan { table: table.table.clone(), fragment: table.fragment, columns, filters: scan.filters.clone() })
+        Some(Scan {
+            table: table.table.clone(),
+            fragments: table.fragments.clone(),
+            columns,
+            filters: scan.filters.clone(),
+        })
     }
 
     fn group(&mut self, aggregate: &logical::Aggregate) -> Option<Group> {

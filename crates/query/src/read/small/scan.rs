@@ -24,8 +24,8 @@ const PARTNERS: u64 = 16;
 
 pub(super) struct Scan {
     pub(super) table: Arc<Table>,
-    /// The fragment that was named in place of the table.
-    pub(super) fragment: Option<usize>,
+    /// The fragments that are meant, where one was named in place of the table.
+    pub(super) fragments: Option<Vec<usize>>,
     /// Positions of the columns that it gives.
     pub(super) columns: Vec<usize>,
     pub(super) filters: Vec<Expr>,
@@ -77,7 +77,7 @@ impl Scan {
             }
         }
         let mut fragments = table.reduce(&domains);
-        fragments.retain(|at| self.fragment.is_none_or(|named| named == *at));
+        fragments.retain(|at| self.fragments.as_ref().is_none_or(|meant| meant.contains(at)));
         let all = fragments.iter().map(|at| run.cluster.statistics(table, table.fragments[*at].id).rows).sum();
         let mut access = Access::choose(table, &domains, all);
         let mut rows = size::rows_along(&access, all);

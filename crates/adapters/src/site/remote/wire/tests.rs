@@ -214,10 +214,11 @@ fn table() -> Table {
         checks: vec![],
         foreign_keys: vec![],
         fragmentation: Fragmentation::None,
-        fragments: vec![],
+        fragments: Default::default(),
         replication: Replication::All,
         read_balance: ReadBalance::RoundRobin,
         on_replica_down: OnReplicaDown::Refuse,
+        splitting: Default::default(),
     }
 }
 

@@ -1,0 +1,71 @@
+//! The load of fragments is counted, and hot ones are split.
+
+use super::with_sites;
+use atoll_e2e::asking::{becomes, connect, refused, rows, run};
+use atoll_e2e::server::Server as _;
+use atoll_e2e::wire::Client;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+#[test]
+fn a_fragment_with_nine_tenths_of_pgbench_is_split_by_itself() -> std::io::Result<()> {
+    let (atoll, mut client) = with_sites(&[]);
+    for sql in [
+        "CREATE TABLE t (id int PRIMARY KEY, n int) PARTITION BY RANGE (id) WITH (auto_split = true)",
+        "CREATE TABLE hot PARTITION OF t FOR VALUES FROM (0) TO (5000)",
+        "CREATE TABLE cold PARTITION OF t FOR VALUES FROM (5000) TO (10000)",
+        "INSERT INTO t SELECT g, 0 FROM generate_series(0, 9999) g",
+        "RESET FRAGMENT STATISTICS",
+    ] {
+        run(&mut client, sql);
+    }
+    let script = tempfile::NamedTempFile::new()?;
+    let transaction = "\\set id CASE WHEN random(1, 10) <= 9 THEN random(0, 999) ELSE random(5000, 9999) END\n\
+        BEGIN;\nUPDATE t SET n = n + 1 WHERE id = :id;\nSELECT n FROM t WHERE id = :id;\nEND;\n";
+    std::fs::write(&script, transaction)?;
+    let mut pgbench = Command::new("pgbench");
+    pgbench.args(["-n", "-c", "4", "-T", "10", "-M", "prepared", "--max-tries=10", "-f"]).arg(script.path());
+    let (began, mut pgbench) = (Instant::now(), pgbench.arg(atoll.url()).stdout(Stdio::piped()).spawn()?);
+    becomes(&mut client, "SELECT count(*) FROM atoll.fragments", &["3"]);
+    let (took, was_running) = (began.elapsed(), pgbench.try_wait()?.is_none());
+    let ended = pgbench.wait_with_output()?;
+    let report = String::from_utf8_lossy(&ended.stdout);
+    println!("split after {took:?}, while pgbench ran: {was_running}\n{report}");
+    assert!(ended.status.success() && report.contains("number of failed transactions: 0 ("), "{report}");
+    assert!(took < Duration::from_secs(30), "{took:?}");
+    let sum = rows(&mut client, "SELECT sum(n) FROM t").concat();
+    assert!(report.contains(&format!("actually processed: {sum}\n")), "{sum}: {report}");
+    let lower = rows(&mut client, "SELECT count(*) BETWEEN 250 AND 750 FROM hot");
+    assert_eq!(lower, ["t"], "it is split where the load is halved, not the rows");
+    Ok(())
+}
+
+#[test]
+fn hot_keys_are_told_to_those_who_may_read_them_and_are_not_split() -> Result<(), atoll_e2e::wire::Error> {
+    let (atoll, mut client) = with_sites(&[]);
+    run(&mut client, "CREATE TABLE t (k text, n int, PRIMARY KEY (k, n)) PARTITION BY HASH (k) WITH (fragments = 4)");
+    run(&mut client, "INSERT INTO t SELECT 'ann', g FROM generate_series(1, 200) g");
+    for sql in ["SELECT * FROM t WHERE k = 'ann' AND n = 1", "SELECT * FROM t WHERE k = 'ann'"] {
+        run(&mut client, sql);
+    }
+    let used = "SELECT operations, operations_per_second > 0, hot_keys FROM atoll.fragments WHERE operations > 0";
+    assert_eq!(rows(&mut client, used), [r#"202,t,[{"key": "ann", "operations": 202}]"#]);
+    let round = rows(&mut client, "SPLIT HOT FRAGMENTS OF t").concat();
+    assert!(round.contains(",skipped,100 % of the load; most of it is for the key (k)=(ann)"), "{round}");
+
+    run(&mut client, "CREATE USER guest");
+    let mut guest = Client::connect(atoll.address(), "guest", atoll.database())?;
+    assert_eq!(rows(&mut guest, used), ["202,t,-"]);
+    for sql in
+        ["SPLIT HOT FRAGMENTS", "SPLIT FRAGMENT t_0", "ALTER TABLE t UNSALT KEY ('a')", "RESET FRAGMENT STATISTICS"]
+    {
+        assert_eq!(refused(&mut guest, sql).0, "42501", "{sql}");
+    }
+
+    run(&mut client, "RESET FRAGMENT STATISTICS");
+    assert_eq!(rows(&mut connect(&atoll), "SPLIT HOT FRAGMENTS"), [""; 0]);
+    let keys = "SELECT g::text, 1 FROM generate_series(1, 400) g WHERE atoll.locate('t', g::text) = 't_1'";
+    run(&mut client, &format!("INSERT INTO t {keys}"));
+    assert_eq!(rows(&mut client, "SPLIT HOT FRAGMENTS"), ["t,t_1,split,100 % of the load; now t_1 and t_5"]);
+    Ok(())
+}

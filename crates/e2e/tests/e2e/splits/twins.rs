@@ -1,0 +1,106 @@
+//! Tables whose fragments change, each with a twin in one piece that gets the same statements in the same transactions.
+//!
+//! Invariant: in any one snapshot, a table and its twin have the same rows, and give the same answers.
+
+use atoll_e2e::asking::{rows, run};
+use atoll_e2e::rng::Rng;
+use atoll_e2e::wire::{Client, Error};
+use atoll_e2e::workload::Worker;
+
+/// Values of the fragmentation key.
+const KEYS: i64 = 40;
+
+/// Rows of each client at first.
+const ROWS: i64 = 150;
+
+pub const CLIENTS: i64 = 3;
+
+/// `$` is nothing for the tables, and `_twin` for their twins.
+fn both(sql: &str) -> [String; 2] {
+    [sql.replace('$', ""), sql.replace('$', "_twin")]
+}
+
+/// Makes `items`, fragmented by `k` as these statements go on, and `notes`, which lies with it by a column.
+pub fn create(client: &mut Client, placement: &str, notes_lie_by: &str) {
+    let [items, twin] =
+        both("CREATE TABLE items$ (id int PRIMARY KEY, k int NOT NULL, code int UNIQUE, n int, UNIQUE (k, id))");
+    format!("{items} {placement}").split(';').for_each(|sql| run(client, sql));
+    run(client, &format!("{twin} WITH (fragments = 1)"));
+    let [notes, twin] = both(
+        "CREATE TABLE notes$ (note int PRIMARY KEY, k int, item int, \
+         FOREIGN KEY (k, item) REFERENCES items$ (k, id) ON DELETE CASCADE ON UPDATE CASCADE)",
+    );
+    run(client, &format!("{notes} WITH (colocate_with = 'items', colocate_on = '{notes_lie_by}')"));
+    run(client, &format!("{twin} WITH (fragments = 1)"));
+    let last = CLIENTS * ROWS - 1;
+    let fill = [
+        format!("INSERT INTO items$ SELECT g, g % {KEYS}, g, 0 FROM generate_series(0, {last}) g"),
+        "INSERT INTO notes$ SELECT id, k, id FROM items$ WHERE id % 3 = 0".to_owned(),
+    ];
+    fill.iter().flat_map(|sql| both(sql)).for_each(|sql| run(client, &sql));
+}
+
+/// Changes rows of its own in every way that matters to their place.
+pub struct Writer {
+    first: i64,
+    rng: Rng,
+}
+
+impl Writer {
+    pub fn all(seed: u64) -> Vec<Writer> {
+        (0..CLIENTS).map(|n| Writer { first: n * ROWS, rng: Rng::new(seed.wrapping_add(n as u64)) }).collect()
+    }
+}
+
+impl Worker for Writer {
+    fn step(&mut self, client: &mut Client) -> Result<(), Error> {
+        let (id, k) = (self.first + self.rng.between(0, ROWS - 1), self.rng.between(0, 5) * self.rng.between(0, 7));
+        let sql = match self.rng.below(7) {
+            0 => format!("DELETE FROM items$ WHERE id = {id}"),
+            1 => format!("UPDATE items$ SET k = {k} WHERE id = {id}"),
+            2 => format!("UPDATE items$ SET code = -1 - code WHERE id = {id}"),
+            3 => format!("UPDATE items$ SET n = n + 1 WHERE id = {id}"),
+            4 => format!("INSERT INTO notes$ SELECT id, k, id FROM items$ WHERE id = {id} ON CONFLICT DO NOTHING"),
+            _ => format!(
+                "INSERT INTO items$ VALUES ({id}, {k}, {id}, 0) ON CONFLICT (id) DO UPDATE SET n = items$.n + 1"
+            ),
+        };
+        client.query("BEGIN")?;
+        let [own, twin] = both(&sql);
+        assert_eq!(client.query(&own)?.tag, client.query(&twin)?.tag, "{own}");
+        client.query(if self.rng.chance(10) { "ROLLBACK" } else { "COMMIT" }).map(drop)
+    }
+}
+
+/// Compares a table with its twin in one statement, again and again.
+pub struct Reader;
+
+impl Worker for Reader {
+    fn step(&mut self, client: &mut Client) -> Result<(), Error> {
+        let [own, twin] = both("(SELECT sum(id + 1000 * k + 7 * n + code) FROM items$)");
+        assert_eq!(client.query(&format!("SELECT {own} - {twin}"))?.scalar(), Some("0"));
+        Ok(())
+    }
+}
+
+/// Compares all, by every way to a row, while nobody writes.
+pub fn audit(client: &mut Client) {
+    let mut queries: Vec<String> = [
+        "SELECT * FROM items$ ORDER BY id",
+        "SELECT * FROM notes$ ORDER BY note",
+        "SELECT k, count(*), sum(n) FROM items$ WHERE k BETWEEN 0 AND 9 GROUP BY k ORDER BY k",
+        "SELECT id FROM items$ WHERE k IN (0, 4, 5) ORDER BY id",
+        "SELECT a.k, count(*) FROM items$ a JOIN items$ b ON a.k = b.k GROUP BY 1 ORDER BY 1",
+        "SELECT count(*) FROM items$ i JOIN notes$ n ON n.k = i.k WHERE i.k = 0",
+        "SELECT i.id, n.note FROM items$ i JOIN notes$ n ON n.item = i.id ORDER BY 1, 2",
+    ]
+    .map(String::from)
+    .to_vec();
+    queries.extend((0..4).map(|n| format!("SELECT * FROM items$ WHERE k = 0 AND id = {}", n * KEYS)));
+    for [own, twin] in queries.iter().map(|sql| both(sql)) {
+        assert_eq!(rows(client, &own), rows(client, &twin), "{own}");
+    }
+    let mut findings = rows(client, "VERIFY TABLE items, notes");
+    findings.retain(|row| !row.contains(",summary,"));
+    assert_eq!(findings, [""; 0]);
+}

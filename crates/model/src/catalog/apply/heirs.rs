@@ -1,0 +1,229 @@
+//! Which heirs a split, a merge or a salted key gives: their bounds, names and sites.
+//!
+//! Invariants: the first heir stays at the sites of the first source; rows of a declared fragment stay at the sites that were declared; other heirs go to
+//! sets of sites that the table uses already, so they have as many copies as their neighbours, of engines that can hold the table.
+
+use super::create::is_of;
+use super::fragments::check_hash;
+use super::{limits, names};
+use crate::catalog::{Catalog, Reshape, Table};
+use crate::{Error, ErrorKind, FragmentBounds, Fragmentation, RangeBound, Result, SiteId, Value, compare_bounds};
+
+/// A succession of the table that the others are derived from.
+pub(super) struct Plan {
+    /// Positions.
+    pub(super) sources: Vec<usize>,
+    pub(super) heirs: Vec<Heir>,
+}
+
+pub(super) struct Heir {
+    pub(super) bounds: FragmentBounds,
+    pub(super) name: Name,
+    pub(super) sites: Vec<SiteId>,
+}
+
+/// What an heir is called.
+#[derive(Clone, Copy)]
+pub(super) enum Name {
+    /// As the first source.
+    Kept,
+    /// The table's name, a word, and the first number from this one on that is free.
+    Numbered(&'static str, u32),
+}
+
+/// Sources and heirs, which have no sites yet.
+type Shape = (Vec<usize>, Vec<(FragmentBounds, Name)>);
+
+impl Catalog {
+    pub(super) fn plan_heirs(&self, table: &Table, reshape: &Reshape, down: &[SiteId]) -> Result<Plan> {
+        if table.fragmentation == Fragmentation::None {
+            return Err(Error::unsupported(format!("table \"{}\" is in one piece, and stays so", table.name))
+                .hint("Tables with PARTITION BY, or WITH (fragments = …), can be split."));
+        }
+        let position = |name: &str| self.fragment_named(Some(&table.name), name).map(|(_, at)| at);
+        let (sources, heirs) = match reshape {
+            Reshape::Split { fragment, at } => split(table, position(fragment)?, at.as_deref())?,
+            Reshape::Merge(a, b) => merge(table, position(a)?, position(b)?)?,
+            Reshape::Salt { key, buckets } => self.salt(table, key, *buckets)?,
+            Reshape::Unsalt(key) => unsalt(table, key)?,
+        };
+        if let Some(adopted) = sources.iter().map(|at| &table.fragments[*at]).find(|f| !f.adopted.is_empty()) {
+            return Err(Error::unsupported(format!("fragment \"{}\" is an adopted table", adopted.name))
+                .hint("MOVE FRAGMENT makes a copy that is Atoll's own, and that can be split, merged and salted."));
+        }
+        let mut rest = table.clone();
+        rest.fragments.retain(|f| sources.iter().all(|at| table.fragments[*at].id != f.id));
+        limits::check("fragments of a table", rest.fragments.len() + heirs.len() - 1, limits::FRAGMENTS)?;
+        for (bounds, _) in &heirs {
+            if let FragmentBounds::Hash { modulus, remainder } = bounds {
+                check_hash(&rest, &table.fragments[sources[0]].name, *modulus, *remainder)?;
+            }
+        }
+        let mut sites = self.sites_of_heirs(table, sources[0], heirs.len(), down).into_iter();
+        let heirs = heirs.into_iter().zip(&mut sites).map(|((bounds, name), sites)| Heir { bounds, name, sites });
+        Ok(Plan { heirs: heirs.collect(), sources })
+    }
+
+    /// Apart from each other, where that is allowed, so that the load is shared; and where the table has least.
+    fn sites_of_heirs(&self, table: &Table, first: usize, heirs: usize, down: &[SiteId]) -> Vec<Vec<SiteId>> {
+        let home = &table.fragments[first].replicas;
+        let mut sets: Vec<(&Vec<SiteId>, usize)> = vec![];
+        let is_declared = table.fragments.iter().any(|f| self.declares(table, &f.name));
+        for fragment in table.fragments.iter().filter(|_| !is_declared) {
+            match sets.iter_mut().find(|(sites, _)| **sites == fragment.replicas) {
+                Some((_, fragments)) => *fragments += 1,
+                None => sets.push((&fragment.replicas, 1)),
+            }
+        }
+        sets.retain(|(sites, _)| *sites != home && !sites.iter().any(|site| down.contains(site)));
+        sets.sort_by_key(|(_, fragments)| *fragments);
+        let in_turn = [home].into_iter().chain(sets.iter().map(|(sites, _)| *sites));
+        in_turn.cycle().take(heirs).cloned().collect()
+    }
+
+    /// Whether a fragment of a table is a relation of its own.
+    pub(super) fn declares(&self, table: &Table, fragment: &str) -> bool {
+        self.fragment(fragment).is_some_and(|(of, _)| of.id == table.id)
+    }
+
+    fn salt(&self, table: &Table, key: &[Value], buckets: u32) -> Result<Shape> {
+        let (home, old) = places_of(table, key)?;
+        if !(2..=limits::BUCKETS).contains(&buckets) {
+            return Err(invalid(format!("a key is salted into 2 to {} buckets", limits::BUCKETS)));
+        }
+        if old.len() == buckets as usize {
+            return Err(state(format!("the key is salted into {buckets} buckets already")));
+        }
+        if table.fragments[home].bounds == FragmentBounds::Default {
+            return Err(Error::unsupported("salting a key of the default fragment is not supported")
+                .hint("Give it a fragment of its own first."));
+        }
+        let has_many = |t: &Table| t.key_positions().iter().any(|at| !t.fragmentation_positions().contains(at));
+        if !self.co_located(table.id).iter().filter_map(|id| self.tables.get(id)).any(|t| has_many(t)) {
+            return Err(invalid(format!("a key of table \"{}\" has one row, which cannot be spread", table.name))
+                .detail("Salting places rows by the rest of their primary key, and there is none."));
+        }
+        let bucket =
+            |bucket| (FragmentBounds::Bucket { key: key.to_vec(), buckets, bucket }, Name::Numbered("bucket_", 0));
+        let buckets = (0..buckets).map(bucket);
+        Ok(match old.is_empty() {
+            true => (vec![home], [kept(table, home)].into_iter().chain(buckets).collect()),
+            false => (old, buckets.collect()),
+        })
+    }
+
+    /// The name of an heir in one of the tables that lie together, beside those of its siblings.
+    pub(super) fn name_heir(&self, table: &Table, sources: &[usize], name: Name, siblings: &[String]) -> String {
+        let Name::Numbered(word, mut number) = name else { return table.fragments[sources[0]].name.clone() };
+        let stays =
+            |name: &str| table.fragments.iter().enumerate().any(|(at, f)| f.name == name && !sources.contains(&at));
+        loop {
+            let name = names::choose(&table.name, "", &format!("{word}{number}"), |_| false);
+            if !self.names.contains_key(&name) && !stays(&name) && !siblings.contains(&name) {
+                return name;
+            }
+            number = number.wrapping_add(1);
+        }
+    }
+}
+
+fn kept(table: &Table, at: usize) -> (FragmentBounds, Name) {
+    (table.fragments[at].bounds.clone(), Name::Kept)
+}
+
+fn split(table: &Table, source: usize, at: Option<&[Value]>) -> Result<Shape> {
+    let name = &table.fragments[source].name;
+    let heirs = match (&table.fragments[source].bounds, at) {
+        (FragmentBounds::Hash { modulus: half, remainder }, None) => {
+            let Some(modulus) = half.checked_mul(2) else {
+                return Err(Error::new(
+                    ErrorKind::ProgramLimit,
+                    format!("fragment \"{name}\" has the largest modulus"),
+                ));
+            };
+            let hash = |remainder| FragmentBounds::Hash { modulus, remainder };
+            vec![(hash(*remainder), Name::Kept), (hash(remainder + half), Name::Numbered("", remainder + half))]
+        }
+        (FragmentBounds::Hash { .. }, Some(_)) => {
+            return Err(
+                invalid(format!("fragment \"{name}\" is split by its hash, not at a key")).hint("Leave out AT.")
+            );
+        }
+        (FragmentBounds::Range { from, to }, Some(at)) => {
+            check_values(table, at, 1)?;
+            let mut cut: Vec<RangeBound> = at.iter().cloned().map(RangeBound::Value).collect();
+            cut.resize(from.len(), RangeBound::Min);
+            if compare_bounds(from, &cut).is_ge() || compare_bounds(&cut, to).is_ge() {
+                return Err(invalid(format!("the key does not divide fragment \"{name}\""))
+                    .detail("It has to be above the fragment's lower bound, and below its upper one."));
+            }
+            let lower = FragmentBounds::Range { from: from.clone(), to: cut.clone() };
+            let upper = FragmentBounds::Range { from: cut, to: to.clone() };
+            vec![(lower, Name::Kept), (upper, Name::Numbered("", table.fragments.len() as u32))]
+        }
+        (FragmentBounds::Range { .. }, None) => {
+            return Err(state(format!("no key is known that divides the rows of fragment \"{name}\"")).hint(
+                "Say one: SPLIT FRAGMENT … AT (…). The rows of a single key are spread by ALTER TABLE … SALT KEY.",
+            ));
+        }
+        (FragmentBounds::Bucket { .. }, _) => {
+            return Err(Error::unsupported(format!("fragment \"{name}\" is a bucket, which cannot be split"))
+                .hint("ALTER TABLE … SALT KEY gives its key more buckets."));
+        }
+        _ => {
+            return Err(Error::unsupported(format!("splitting fragment \"{name}\" is not supported"))
+                .detail("Fragments by hash and by range can be split; lists and default fragments cannot."));
+        }
+    };
+    Ok((vec![source], heirs))
+}
+
+fn merge(table: &Table, a: usize, b: usize) -> Result<Shape> {
+    let (one, other) = (&table.fragments[a], &table.fragments[b]);
+    let in_order = one.bounds.merged_with(&other.bounds).map(|bounds| (vec![a, b], bounds));
+    let Some((sources, bounds)) = in_order.or_else(|| Some((vec![b, a], other.bounds.merged_with(&one.bounds)?)))
+    else {
+        return Err(invalid(format!("fragments \"{}\" and \"{}\" cannot be merged", one.name, other.name)).detail(
+            "Ranges merge if one ends where the other begins; hashes, if they have one modulus and their remainders differ by half of it.",
+        ));
+    };
+    Ok((sources, vec![(bounds, Name::Kept)]))
+}
+
+fn unsalt(table: &Table, key: &[Value]) -> Result<Shape> {
+    let (home, buckets) = places_of(table, key)?;
+    if buckets.is_empty() {
+        return Err(state(format!("the key is not salted in table \"{}\"", table.name)));
+    }
+    Ok(([home].into_iter().chain(buckets).collect(), vec![kept(table, home)]))
+}
+
+/// The fragment within whose bounds a key is, and its buckets.
+fn places_of(table: &Table, key: &[Value]) -> Result<(usize, Vec<usize>)> {
+    check_values(table, key, table.fragmentation_positions().len())?;
+    let key: Vec<&Value> = key.iter().collect();
+    let home = table.fragments.home_of(&key);
+    let home = home.ok_or_else(|| invalid(format!("no fragment of table \"{}\" takes the key", table.name)))?;
+    Ok((home, table.fragments.buckets_of(&key)))
+}
+
+/// Makes sure that values are the first ones of a fragmentation key, so many at least.
+fn check_values(table: &Table, values: &[Value], least: usize) -> Result<()> {
+    let columns: Vec<_> = table.fragmentation_positions().into_iter().map(|at| &table.columns[at]).collect();
+    if !(least..=columns.len()).contains(&values.len()) {
+        let names: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
+        return Err(invalid(format!("the partition key of table \"{}\" is ({})", table.name, names.join(", "))));
+    }
+    match columns.iter().zip(values).find(|(column, value)| value.is_null() || !is_of(&column.ty, value)) {
+        Some((column, _)) => Err(invalid(format!("column \"{}\" needs a value of type {}", column.name, column.ty))),
+        None => Ok(()),
+    }
+}
+
+fn invalid(message: String) -> Error {
+    Error::new(ErrorKind::InvalidParameterValue, message)
+}
+
+pub(super) fn state(message: String) -> Error {
+    Error::new(ErrorKind::NotInPrerequisiteState, message)
+}

@@ -1,0 +1,213 @@
+//! A table's fragments, and the index by which a row's fragment is found without going through them.
+//!
+//! Invariant: the index is that of the list: it is made at the first search, and whoever borrows the list to change it drops it.
+
+use super::{FragmentBounds, RangeBound, compare_bound, compare_bounds, hash_values};
+use crate::{Fragment, Value};
+use serde::{Deserialize, Serialize};
+use std::cell::LazyCell;
+use std::cmp::Ordering;
+use std::fmt;
+use std::ops::{Deref, DerefMut};
+use std::sync::OnceLock;
+
+/// Fragments of one table. Stored as their list.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Fragments {
+    list: Vec<Fragment>,
+    #[serde(skip)]
+    index: OnceLock<Box<Index>>,
+}
+
+/// Positions of fragments, by their bounds. All lists ascend.
+#[derive(Default)]
+struct Index {
+    /// The moduli that there are. Each divides the next, so they are few.
+    moduli: Vec<u32>,
+    /// By modulus and remainder.
+    hashed: Vec<((u32, u32), usize)>,
+    /// By the hash of each listed value, with the value's place in its list.
+    listed: Vec<(u64, (usize, usize))>,
+    /// By their lower bounds.
+    ranges: Vec<usize>,
+    /// By the hash of the salted key, and the bucket's number.
+    buckets: Vec<(u64, (u32, usize))>,
+    /// The one that takes what no other does.
+    rest: Option<usize>,
+}
+
+impl Index {
+    fn of(list: &[Fragment]) -> Index {
+        let mut index = Index::default();
+        for (at, fragment) in list.iter().enumerate() {
+            match &fragment.bounds {
+                FragmentBounds::All | FragmentBounds::Default => index.rest = index.rest.or(Some(at)),
+                FragmentBounds::List(values) => {
+                    index.listed.extend(values.iter().enumerate().map(|(n, value)| (hash_values(&[value]), (at, n))));
+                }
+                FragmentBounds::Range { .. } => index.ranges.push(at),
+                FragmentBounds::Hash { modulus, remainder } => index.hashed.push(((*modulus, *remainder), at)),
+                FragmentBounds::Bucket { key, bucket, .. } => {
+                    index.buckets.push((hash_values(&key.iter().collect::<Vec<_>>()), (*bucket, at)));
+                }
+                FragmentBounds::Derived(_) => {}
+            }
+        }
+        index.hashed.sort_unstable();
+        index.moduli = index.hashed.iter().map(|((modulus, _), _)| *modulus).collect();
+        index.moduli.dedup();
+        index.listed.sort_unstable();
+        index.ranges.sort_by(|a, b| compare_bounds(range(&list[*a]).0, range(&list[*b]).0));
+        index.buckets.sort_unstable();
+        index
+    }
+}
+
+/// The bounds of a range.
+fn range(fragment: &Fragment) -> (&[RangeBound], &[RangeBound]) {
+    match &fragment.bounds {
+        FragmentBounds::Range { from, to } => (from, to),
+        _ => (&[], &[]),
+    }
+}
+
+/// What an ascending list has under a key.
+fn under<K: Ord + Copy, V: Copy>(list: &[(K, V)], key: K) -> impl Iterator<Item = V> {
+    let first = list.partition_point(|(k, _)| *k < key);
+    list[first..].iter().take_while(move |(k, _)| *k == key).map(|(_, value)| *value)
+}
+
+impl Fragments {
+    fn index(&self) -> &Index {
+        self.index.get_or_init(|| Box::new(Index::of(&self.list)))
+    }
+
+    /// Whether a key is salted.
+    pub fn are_salted(&self) -> bool {
+        !self.index().buckets.is_empty()
+    }
+
+    /// The position of the fragment of a row, by its values of the fragmentation key and of the table's key. The latter matter only to a
+    /// salted key, which has no place without them.
+    pub fn find(&self, key: &[&Value], row_key: &[&Value]) -> Option<usize> {
+        let buckets = self.buckets_of(key);
+        match (buckets.len() as u64, row_key) {
+            (0, _) => self.home_of(key),
+            (_, []) => None,
+            (count, _) => Some(buckets[(hash_values(row_key) % count) as usize]),
+        }
+    }
+
+    /// The positions of a key's buckets, in the order of their numbers; none if it is not salted.
+    pub fn buckets_of(&self, key: &[&Value]) -> Vec<usize> {
+        if !self.are_salted() {
+            return vec![];
+        }
+        let is_its = |at: &usize| {
+            self.list[*at].bounds.salted_key().is_some_and(|own| own.iter().zip(key).all(|(a, b)| a.matches(b)))
+        };
+        under(&self.index().buckets, hash_values(key)).map(|(_, at)| at).filter(is_its).collect()
+    }
+
+    /// The position of the fragment within whose bounds a key is: its rows are there, unless it is salted.
+    pub fn home_of(&self, key: &[&Value]) -> Option<usize> {
+        let (index, hash) = (self.index(), LazyCell::new(|| hash_values(key)));
+        let hashed = |modulus: &u32| {
+            let remainder = if *modulus == 1 { 0 } else { (*hash % u64::from(*modulus)) as u32 };
+            under(&index.hashed, (*modulus, remainder)).next()
+        };
+        let listed = || {
+            let value = key.first().filter(|_| !index.listed.is_empty())?;
+            let has = |(at, n): &(usize, usize)| matches!(&self.list[*at].bounds, FragmentBounds::List(values) if values[*n].matches(value));
+            under(&index.listed, *hash).find(has).map(|(at, _)| at)
+        };
+        let ranged = || {
+            let begun = index.ranges.partition_point(|at| compare_bound(key, range(&self.list[*at]).0).is_ge());
+            let last = index.ranges[begun.checked_sub(1)?];
+            let is_inside = compare_bound(key, range(&self.list[last]).1) == Ordering::Less;
+            (is_inside && !key.iter().any(|value| value.is_null())).then_some(last)
+        };
+        index.moduli.iter().find_map(hashed).or_else(listed).or_else(ranged).or(index.rest)
+    }
+
+    /// A fragment's position, and those of the buckets of salted keys within its bounds: where the rows are that its name stands for.
+    pub fn with_buckets(&self, at: usize) -> Vec<usize> {
+        let is_within = |other: &usize| {
+            let key = self.list[*other].bounds.salted_key();
+            key.is_some_and(|key| self.home_of(&key.iter().collect::<Vec<_>>()) == Some(at))
+        };
+        let buckets = self.index().buckets.iter().map(|(_, (_, at))| *at);
+        let mut all: Vec<usize> = buckets.filter(is_within).chain([at]).collect();
+        all.sort_unstable();
+        all
+    }
+
+    /// Those that are no buckets: the partitions that PostgreSQL's catalogs show.
+    pub fn partitions(&self) -> impl Iterator<Item = &Fragment> {
+        self.list.iter().filter(|fragment| fragment.bounds.salted_key().is_none())
+    }
+}
+
+impl Deref for Fragments {
+    type Target = Vec<Fragment>;
+
+    fn deref(&self) -> &Vec<Fragment> {
+        &self.list
+    }
+}
+
+impl DerefMut for Fragments {
+    fn deref_mut(&mut self) -> &mut Vec<Fragment> {
+        self.index.take();
+        &mut self.list
+    }
+}
+
+impl<'a> IntoIterator for &'a Fragments {
+    type Item = &'a Fragment;
+    type IntoIter = std::slice::Iter<'a, Fragment>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.list.iter()
+    }
+}
+
+impl<'a> IntoIterator for &'a mut Fragments {
+    type Item = &'a mut Fragment;
+    type IntoIter = std::slice::IterMut<'a, Fragment>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.iter_mut()
+    }
+}
+
+impl From<Vec<Fragment>> for Fragments {
+    fn from(list: Vec<Fragment>) -> Self {
+        Fragments { list, index: OnceLock::new() }
+    }
+}
+
+impl FromIterator<Fragment> for Fragments {
+    fn from_iter<I: IntoIterator<Item = Fragment>>(fragments: I) -> Self {
+        Vec::from_iter(fragments).into()
+    }
+}
+
+impl Clone for Fragments {
+    fn clone(&self) -> Self {
+        self.list.clone().into()
+    }
+}
+
+impl PartialEq for Fragments {
+    fn eq(&self, other: &Self) -> bool {
+        self.list == other.list
+    }
+}
+
+impl fmt::Debug for Fragments {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.list.fmt(f)
+    }
+}

@@ -1,0 +1,271 @@
+//! The task that sees one succession through: the sources' rows go to the heirs, chunk by chunk and a transaction each; the digests are compared; the heirs serve.
+//!
+//! How far it is, is not kept: after a crash it begins at the first row, and writes only those that are missing.
+//!
+//! Invariants: a transaction that holds rows waits for no other row; what fails in a way that may pass is tried again, and anything else gives the succession up.
+
+use super::{Attempt, Splits, orders};
+use crate::coordinator;
+use crate::copies::{self, Key, Pace};
+use crate::node::Node;
+use crate::transaction::Txn;
+use atoll_model::{Catalog, Error, ErrorKind, Fragmentation, RelationId, Result, SiteId, SuccessionStep, Table};
+use atoll_ports::cluster::{Cluster as _, MoveInfo, TableLock, Transaction as _};
+use atoll_ports::site::{BranchOptions, Isolation, LockWait};
+use atoll_protocol::Backoff;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Pauses after failures.
+const BACKOFF: Backoff = Backoff { first: Duration::from_millis(50), most: Duration::from_secs(5) };
+
+/// How long the switch waits for writers, and so new writers for it, before it makes room.
+const SWITCH: Duration = Duration::from_secs(5);
+
+/// How long a site may be down that writers need only for the heirs.
+const DOWN: Duration = Duration::from_secs(3);
+
+/// Sees to it that each succession has its task.
+pub(super) fn start_tasks(node: &Weak<Node>, splits: &Splits, catalog: &Catalog) {
+    for root in catalog.tables.values().filter(|t| !matches!(t.fragmentation, Fragmentation::Derived { .. })) {
+        let Some(attempt) = root.heirs().first().map(|heir| heir.id) else { continue };
+        if let Entry::Vacant(entry) = splits.building.lock().entry(attempt) {
+            entry.insert(shown(catalog, root));
+            tokio::spawn(Builder::new(catalog, root, attempt).run(node.clone()));
+        }
+    }
+}
+
+fn shown(catalog: &Catalog, root: &Table) -> MoveInfo {
+    let sources: Vec<&str> = root.sources().into_iter().map(|at| root.fragments[at].name.as_str()).collect();
+    let sites: BTreeSet<String> =
+        root.heirs().iter().flat_map(|f| &f.replicas).map(|s| catalog.site_name(*s)).collect();
+    MoveInfo {
+        table: root.name.clone(),
+        fragment: sources.join(", "),
+        source: None,
+        target: Vec::from_iter(sites).join(", "),
+        state: if root.heirs().len() > sources.len() { "splitting" } else { "merging" }.into(),
+        rows: 0,
+        rows_estimated: 0,
+        rows_written: 0,
+        began: Some(coordinator::wall_clock()),
+        last_error: None,
+    }
+}
+
+/// What is left to do.
+enum Work {
+    /// The rows of a source behind a key go to the heirs.
+    Copy {
+        table: RelationId,
+        at: usize,
+        after: Option<Key>,
+    },
+    /// These of its rows do, which others have held.
+    Held {
+        table: RelationId,
+        at: usize,
+        keys: Vec<Key>,
+    },
+    Check(RelationId),
+    Switch,
+    GiveUp(Error),
+}
+
+struct Builder {
+    /// The table that the others are derived from, as it was at the beginning.
+    root: Arc<Table>,
+    attempt: Attempt,
+    work: VecDeque<Work>,
+    pace: Pace,
+    /// Since when a site has been down.
+    down_since: Option<Instant>,
+}
+
+impl Builder {
+    fn new(catalog: &Catalog, root: &Arc<Table>, attempt: Attempt) -> Builder {
+        let tables = catalog.co_located(root.id);
+        let copy = |table| root.sources().into_iter().map(move |at| Work::Copy { table, at, after: None });
+        let mut work: VecDeque<Work> = tables.iter().copied().flat_map(copy).collect();
+        work.extend(tables.into_iter().map(Work::Check).chain([Work::Switch]));
+        Builder { root: root.clone(), attempt, work, pace: Pace::default(), down_since: None }
+    }
+
+    async fn run(mut self, node: Weak<Node>) {
+        let mut failures = 0;
+        loop {
+            let Some(node) = node.upgrade() else { return };
+            let catalog = node.catalog();
+            if !self.is_under_way(&catalog) {
+                return self.end(&node, &catalog);
+            }
+            let Err(error) = self.step(&node).await else {
+                (failures, self.down_since) = (0, None);
+                continue;
+            };
+            self.failed(&node, error);
+            drop(node);
+            failures += 1;
+            tokio::time::sleep(BACKOFF.after(failures)).await;
+        }
+    }
+
+    fn is_under_way(&self, catalog: &Catalog) -> bool {
+        catalog.tables.get(&self.root.id).and_then(|root| root.heirs().first()).is_some_and(|f| f.id == self.attempt)
+    }
+
+    fn end(&self, node: &Node, catalog: &Catalog) {
+        let (table, splits) = (&self.root.name, &node.splits);
+        if catalog
+            .tables
+            .get(&self.root.id)
+            .is_some_and(|now| now.splitting.generation > self.root.splitting.generation)
+        {
+            let heirs: Vec<&str> = self.root.heirs().iter().map(|heir| heir.name.as_str()).collect();
+            tracing::info!(table, heirs = heirs.join(", "), "new fragments serve");
+            splits.end(self.attempt, "done", None);
+        } else if splits.given_up(self.attempt).is_none() {
+            splits.end(self.attempt, "cancelled", None);
+        }
+        splits.building.lock().remove(&self.attempt);
+    }
+
+    fn failed(&mut self, node: &Node, error: Error) {
+        use ErrorKind::{AdminShutdown, CannotConnectNow, CoordinatorChanged, SiteUnavailable};
+        self.show(node, |info| info.last_error = Some(error.message().to_owned()));
+        self.pace.slower();
+        let is_too_long = error.kind() == SiteUnavailable
+            && self.down_since.get_or_insert_with(Instant::now).elapsed() > DOWN
+            && self.has_heirs_elsewhere();
+        let passes =
+            copies::passes(&error) || matches!(error.kind(), AdminShutdown | CannotConnectNow | CoordinatorChanged);
+        if (passes && !is_too_long) || matches!(self.work.front(), Some(Work::GiveUp(_))) {
+            tracing::info!(table = self.root.name, %error, "a change of fragments is held up");
+        } else {
+            self.work = [Work::GiveUp(error)].into();
+        }
+    }
+
+    /// Whether writers of a source need a site that they would not need without the heirs.
+    fn has_heirs_elsewhere(&self) -> bool {
+        let is_at_all =
+            |site: &SiteId| self.root.sources().iter().all(|at| self.root.fragments[*at].replicas.contains(site));
+        !self.root.heirs().iter().flat_map(|heir| &heir.replicas).all(is_at_all)
+    }
+
+    fn show(&self, node: &Node, change: impl FnOnce(&mut MoveInfo)) {
+        if let Some(info) = node.splits.building.lock().get_mut(&self.attempt) {
+            change(info);
+        }
+    }
+
+    /// Does the next piece of work, which stays the next one if that fails.
+    async fn step(&mut self, node: &Node) -> Result<()> {
+        let follows = match self.work.front() {
+            Some(Work::Copy { table, at, after }) => {
+                let began = Instant::now();
+                let follows = self.copy(node, *table, *at, after.clone()).await?;
+                self.pace.went(began.elapsed());
+                follows
+            }
+            Some(Work::Held { table, at, keys }) => {
+                let (first, rest) = keys.split_at(1);
+                self.bequeath(node, *table, *at, first.to_vec(), LockWait::Wait).await?;
+                self.bequeath(node, *table, *at, rest.to_vec(), LockWait::SkipLocked).await?.into_iter().collect()
+            }
+            Some(Work::Check(table)) => {
+                let isolation = Isolation::RepeatableRead;
+                let txn = node.begin_own(BranchOptions { isolation, read_only: true, ..copies::patience() });
+                txn.check_heirs(&self.table(&txn, *table)?).await?;
+                vec![]
+            }
+            Some(Work::GiveUp(error)) => return self.give_up(node, error).await,
+            Some(Work::Switch) | None => return self.switch(node).await,
+        };
+        self.work.pop_front();
+        follows.into_iter().rev().for_each(|work| self.work.push_front(work));
+        Ok(())
+    }
+
+    /// A table of this succession, as a transaction sees it.
+    fn table(&self, txn: &Txn, id: RelationId) -> Result<Arc<Table>> {
+        let catalog = txn.catalog();
+        let table = catalog.tables.get(&id).filter(|_| self.is_under_way(&catalog)).cloned();
+        table.ok_or_else(|| Error::new(ErrorKind::SerializationFailure, "the change of fragments was given up"))
+    }
+
+    /// One chunk; the answer is what follows from it.
+    async fn copy(&self, node: &Node, id: RelationId, at: usize, after: Option<Key>) -> Result<Vec<Work>> {
+        let txn = node.begin_own(copies::patience());
+        let table = self.table(&txn, id)?;
+        // With this lock all have ended who wrote before there were heirs.
+        txn.lock_table(&table, TableLock::Write).await?;
+        let source = Txn::first_replica(&table, at)?;
+        let run = copies::run_of(&*txn.branch_at(source.site).await?, &source, after, self.pace.rows()).await?;
+        txn.rollback();
+        let keys: Vec<Key> = run.rows.iter().map(|row| table.key_of(row)).collect();
+        let rest = (!run.whole).then(|| Work::Copy { table: id, at, after: keys.last().cloned() });
+        let held = self.bequeath(node, id, at, keys, LockWait::SkipLocked).await?;
+        let tables = node.catalog().co_located_tables(id);
+        let rows = |table: &Arc<Table>| {
+            let sources = table.splitting.succession.iter().flat_map(|succession| &succession.sources);
+            sources.map(|source| node.statistics(table, *source).rows).sum::<u64>()
+        };
+        let estimated = tables.iter().map(rows).sum();
+        self.show(node, |info| {
+            info.rows += run.rows.len() as u64;
+            (info.rows_written, info.rows_estimated) = (info.rows, estimated);
+        });
+        Ok(held.into_iter().chain(rest).collect())
+    }
+
+    /// Gives rows to the heirs, in a transaction; the answer is what is left of that.
+    async fn bequeath(
+        &self,
+        node: &Node,
+        id: RelationId,
+        at: usize,
+        keys: Vec<Key>,
+        wait: LockWait,
+    ) -> Result<Option<Work>> {
+        if keys.is_empty() {
+            return Ok(None);
+        }
+        let txn = node.begin_own(copies::patience());
+        let table = self.table(&txn, id)?;
+        txn.lock_table(&table, TableLock::Write).await?;
+        let keys = txn.bequeath(&table, at, keys, wait).await?;
+        txn.commit().await?;
+        Ok((!keys.is_empty()).then_some(Work::Held { table: id, at, keys }))
+    }
+
+    /// A transaction that alone can change the catalog, in which this succession is under way.
+    async fn in_charge(&self, node: &Node) -> Result<Arc<Txn>> {
+        let txn = node.begin_own(BranchOptions { lock_timeout: SWITCH, ..copies::patience() });
+        txn.lock_definitions(&[]).await?;
+        self.table(&txn, self.root.id)?;
+        Ok(txn)
+    }
+
+    async fn switch(&self, node: &Node) -> Result<()> {
+        if let Some(site) = self.root.heirs().iter().flat_map(|heir| &heir.replicas).find(|site| node.is_down(**site)) {
+            let message = format!("site \"{}\" is down", node.catalog().site_name(*site));
+            return Err(Error::new(ErrorKind::SiteUnavailable, message));
+        }
+        let txn = self.in_charge(node).await?;
+        orders::switch(node, &txn, &self.root.name).await
+    }
+
+    async fn give_up(&self, node: &Node, error: &Error) -> Result<()> {
+        let txn = self.in_charge(node).await?;
+        txn.apply(orders::step(&self.root.name, SuccessionStep::GiveUp)).await?;
+        tracing::error!(table = self.root.name, %error, "a change of fragments is given up");
+        // First, so that whoever waits finds the reason.
+        node.splits.end(self.attempt, "failed", Some(error.clone()));
+        txn.commit().await.map(drop)
+    }
+}

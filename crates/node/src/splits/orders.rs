@@ -1,0 +1,137 @@
+//! How a succession is begun, and waited for.
+//!
+//! Invariant: where writers cannot keep the heirs up to date, no catalog that has them is ever committed: one transaction begins, fills and switches.
+
+use super::{Attempt, load};
+use crate::copies::{self, Key};
+use crate::node::Node;
+use crate::transaction::Txn;
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, FragmentBounds, RelationId, Reshape, Result, SiteId, SuccessionStep,
+    Table,
+};
+use atoll_ports::cluster::{Cluster as _, Transaction as _};
+use atoll_ports::site::BranchOptions;
+use futures::TryStreamExt as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long it is tried to begin while others use the table: by order, and by load, for which no writer is to wait long.
+const LOCK: Duration = Duration::from_secs(30);
+const LOCK_BY_LOAD: Duration = Duration::from_secs(2);
+
+/// Keys of rows that are kept at most to find the middle one.
+const SAMPLED: usize = 4096;
+
+/// A succession that was begun.
+pub(super) struct Begun {
+    table: RelationId,
+    attempt: Attempt,
+    /// The table's, before the switch.
+    generation: u64,
+    /// The heirs' names.
+    pub(super) heirs: Vec<String>,
+}
+
+pub(super) async fn reshape(node: &Node, table: &str, reshape: Reshape) -> Result<()> {
+    wait_for(node, &begin(node, table, reshape, false).await?).await
+}
+
+/// Begins a succession; one that is made under the tables' locks has ended as well.
+pub(super) async fn begin(node: &Node, table: &str, mut reshape: Reshape, by_load: bool) -> Result<Begun> {
+    let catalog = node.catalog();
+    if let Reshape::Split { fragment, at: at @ None } = &mut reshape {
+        *at = halving_key(node, &catalog, catalog.fragment_named(Some(table), fragment)?).await?;
+    }
+    let down = catalog.sites.keys().copied().filter(|site| node.is_down(*site)).collect();
+    let lock_timeout = if by_load { LOCK_BY_LOAD } else { LOCK };
+    let txn = node.begin_own(BranchOptions { lock_timeout, ..BranchOptions::default() });
+    txn.apply(step(table, SuccessionStep::Begin { reshape, by_load, down })).await?;
+    let catalog = txn.catalog();
+    let tables = catalog.table(table).map(|table| catalog.co_located_tables(table.id)).unwrap_or_default();
+    let Some((root, first)) = tables.first().and_then(|root| Some((root, root.heirs().first()?))) else {
+        return Err(Error::internal(format!("table \"{table}\" has got no heirs")));
+    };
+    if tables.iter().any(|table| table.fills_heirs_under_lock()) {
+        for table in &tables {
+            txn.fill_heirs(table).await?;
+        }
+        switch(node, &txn, table).await?;
+    } else {
+        txn.commit().await?;
+    }
+    let heirs = root.heirs().iter().map(|heir| heir.name.clone()).collect();
+    Ok(Begun { table: root.id, attempt: first.id, generation: root.splitting.generation, heirs })
+}
+
+pub(super) fn step(table: &str, step: SuccessionStep) -> CatalogCommand {
+    CatalogCommand::Succession { table: table.to_owned(), step }
+}
+
+/// Has the heirs serve, and commits.
+pub(super) async fn switch(node: &Node, txn: &Txn, table: &str) -> Result<()> {
+    txn.apply(step(table, SuccessionStep::Switch)).await?;
+    let _serving = node.change_serving().await?;
+    txn.commit().await.map(drop)
+}
+
+/// Returns when the heirs serve.
+pub(super) async fn wait_for(node: &Node, begun: &Begun) -> Result<()> {
+    loop {
+        let changed = node.splits.changed.notified();
+        tokio::pin!(changed);
+        changed.as_mut().enable();
+        match node.catalog().tables.get(&begun.table) {
+            Some(table) if table.splitting.generation > begun.generation => return Ok(()),
+            Some(table) if table.heirs().first().is_some_and(|heir| heir.id == begun.attempt) => {}
+            _ => return Err(node.held_up((begun.attempt, SiteId(0))).await?.unwrap_or_else(cancelled)),
+        }
+        tokio::select! {
+            () = changed => {}
+            () = node.lost() => return Err(term_ended()),
+        }
+    }
+}
+
+fn cancelled() -> Error {
+    Error::new(ErrorKind::NotInPrerequisiteState, "the change of fragments was given up")
+        .detail("It was cancelled, or the table's definition or its copies have changed meanwhile.")
+}
+
+fn term_ended() -> Error {
+    Error::new(ErrorKind::StatementCompletionUnknown, "another node leads now; the change of fragments goes on there")
+        .hint("SELECT * FROM atoll.moves shows it.")
+        .indeterminate()
+}
+
+/// The key at which a range is split: the one that halves its load, or else its rows.
+async fn halving_key(node: &Node, catalog: &Catalog, (table, at): (&Arc<Table>, usize)) -> Result<Option<Key>> {
+    if !matches!(table.fragments[at].bounds, FragmentBounds::Range { .. }) {
+        return Ok(None);
+    }
+    let loads = load::together(node, &catalog.co_located_tables(table.id)).await;
+    match loads.get(at).filter(|load| !load.ascends()).and_then(load::Load::halving_key) {
+        Some(key) => Ok(Some(key)),
+        None => middle_key(node, table, at).await,
+    }
+}
+
+/// About the middle one of the keys of a fragment's rows: of every second, fourth, … row, as there turn out to be more.
+async fn middle_key(node: &Node, table: &Arc<Table>, at: usize) -> Result<Option<Key>> {
+    let txn = node.begin_own(BranchOptions { read_only: true, ..copies::patience() });
+    let mut rows = txn.stored_columns(table, at, None, &table.fragmentation_positions()).await?;
+    let (mut keys, mut stride, mut seen) = (vec![], 1u64, 0u64);
+    while let Some(batch) = rows.try_next().await? {
+        for key in batch {
+            if seen.is_multiple_of(stride) {
+                keys.push((key, 1.0));
+            }
+            seen += 1;
+            if keys.len() == SAMPLED {
+                keys = keys.into_iter().step_by(2).collect();
+                stride *= 2;
+            }
+        }
+    }
+    Ok(load::halving(&keys))
+}

@@ -1,0 +1,166 @@
+//! The policy in a closed loop: what it decides is done to a catalog, and it is shown the loads that follow.
+
+use super::*;
+use atoll_model::{
+    Catalog, CatalogCommand, NewColumn, NewFragment, NewFragmentation, NewTable, RangeBound, Reshape, SqlType,
+    SuccessionStep, Value,
+};
+use std::sync::Arc;
+
+struct World {
+    catalog: Catalog,
+    policy: Policy,
+    seconds: u64,
+}
+
+/// Keys with their operations per second, in the order in which they are asked for.
+type Demand = Vec<(i64, f64)>;
+
+/// So many operations per second, spread over these keys in no order.
+fn spread(keys: Vec<i64>, per_second: f64) -> Demand {
+    let mut demand: Demand = keys.iter().map(|key| (*key, per_second / keys.len() as f64)).collect();
+    demand.sort_by_key(|(key, _)| atoll_model::hash_values(&[&Value::Int8(*key), &Value::Null]));
+    demand
+}
+
+impl World {
+    fn of(fragmentation: NewFragmentation, fragments: Option<u32>) -> World {
+        let (name, ty) = ("k".to_owned(), SqlType::Int8);
+        let column = NewColumn { name, ty, not_null: true, default: None, missing: Value::Null, identity: None };
+        let table = NewTable { fragmentation, fragments, ..NewTable::new("t", vec![column]) };
+        let mut world = World { catalog: Catalog::initial(), policy: Policy::default(), seconds: 0 };
+        world.apply(CatalogCommand::CreateTable(Box::new(table)));
+        world
+    }
+
+    fn hashed(fragments: u32) -> World {
+        World::of(NewFragmentation::Hash(vec!["k".into()]), Some(fragments))
+    }
+
+    fn ranged() -> World {
+        let mut world = World::of(NewFragmentation::Range(vec!["k".into()]), None);
+        let bounds = FragmentBounds::Range { from: vec![RangeBound::Min], to: vec![RangeBound::Max] };
+        let fragment = NewFragment { name: "t_all".into(), bounds, sites: vec![], adopted: None };
+        world.apply(CatalogCommand::CreateFragment { table: "t".into(), fragment });
+        world
+    }
+
+    fn apply(&mut self, command: CatalogCommand) {
+        self.catalog = self.catalog.apply(&command).expect("the policy decides what can be done");
+    }
+
+    fn reshape(&mut self, reshape: Reshape, by_load: bool) {
+        for step in [SuccessionStep::Begin { reshape, by_load, down: vec![] }, SuccessionStep::Switch] {
+            self.apply(CatalogCommand::Succession { table: "t".into(), step });
+        }
+    }
+
+    fn table(&self) -> Arc<Table> {
+        self.catalog.table("t").expect("it was made").clone()
+    }
+
+    fn place(&self, key: i64) -> usize {
+        self.table().place_key(&[&Value::Int8(key)]).expect("every key has a fragment")
+    }
+
+    /// Most of a load for the keys of the first fragment.
+    fn skewed(&self, per_second: f64) -> Demand {
+        let (first, others): (Vec<i64>, Vec<i64>) = (0..4000).partition(|key| self.place(*key) == 0);
+        [spread(first, 0.9 * per_second), spread(others, 0.1 * per_second)].concat()
+    }
+
+    /// What is decided within so many seconds, and in which of them.
+    fn run(&mut self, seconds: u64, demand: &Demand) -> Vec<(u64, Decision)> {
+        let (mut decided, mut loads) = (vec![], self.loads(demand));
+        for second in 0..seconds {
+            self.seconds += 1;
+            let table = self.table();
+            let Some(decision) = self.policy.step(Duration::from_secs(self.seconds), &table, &loads) else { continue };
+            let name = |at: usize| table.fragments[at].name.clone();
+            let reshape = match decision {
+                Decision::Split(at) => {
+                    let is_range = matches!(table.fragments[at].bounds, FragmentBounds::Range { .. });
+                    Reshape::Split { fragment: name(at), at: loads[at].halving_key().filter(|_| is_range) }
+                }
+                Decision::Merge(a, b) => Reshape::Merge(name(a), name(b)),
+            };
+            self.reshape(reshape, true);
+            loads = self.loads(demand);
+            decided.push((second, decision));
+        }
+        decided
+    }
+
+    fn loads(&self, demand: &Demand) -> Vec<Load> {
+        let mut loads = vec![Load::default(); self.table().fragments.len()];
+        for (key, per_second) in demand {
+            let load = &mut loads[self.place(*key)];
+            load.per_second += per_second;
+            load.sample.push((vec![Value::Int8(*key)], *per_second));
+        }
+        loads
+    }
+}
+
+#[test]
+fn a_hot_fragment_is_split_until_it_is_like_the_others_and_merged_when_that_is_over() {
+    let mut world = World::hashed(16);
+    let (before, skewed) = (world.table(), world.skewed(10_000.0));
+    let splits = world.run(300, &skewed);
+    assert_eq!(splits[0], (3, Decision::Split(0)));
+    assert!(splits.iter().all(|(_, decision)| matches!(decision, Decision::Split(_))), "{splits:?}");
+    assert!((4..=12).contains(&splits.len()), "{splits:?}");
+    assert_eq!(world.run(1000, &skewed), [], "a steady load leaves the fragments alone");
+
+    let merges = world.run(2000, &vec![]);
+    assert_eq!((merges[0].0, merges.len()), (COLD_FOR.as_secs(), splits.len()), "{merges:?}");
+    let shape = |table: &Table| table.fragments.iter().map(|f| (f.name.clone(), f.bounds.clone())).collect::<Vec<_>>();
+    assert_eq!(shape(&world.table()), shape(&before));
+    assert_eq!(world.table().splitting.by_load, []);
+}
+
+#[test]
+fn no_split_for_an_even_load_a_small_one_a_short_one_or_one_key() {
+    let mut world = World::hashed(8);
+    assert_eq!(world.run(100, &spread((0..4000).collect(), 1e6)), []);
+    assert_eq!(world.run(100, &world.skewed(FLOOR)), []);
+    for _ in 0..10 {
+        assert_eq!(world.run(HOT_FOR.as_secs(), &world.skewed(1e4)), []);
+        assert_eq!(world.run(1, &vec![]), []);
+    }
+    assert_eq!(world.run(100, &[spread((0..4000).collect(), 1000.0), vec![(7, 9000.0)]].concat()), []);
+}
+
+#[test]
+fn a_load_that_sways_about_the_threshold_merges_nothing() {
+    let mut world = World::hashed(1);
+    let load = |per_second| spread((0..400).collect(), per_second);
+    assert_eq!(world.run(200, &load(FLOOR * 1.1)).len(), 1);
+    for per_second in [FLOOR * 0.3, FLOOR * 1.1, FLOOR * 0.3] {
+        assert_eq!(world.run(1000, &load(per_second)), []);
+    }
+    assert_eq!(world.run(1000, &load(FLOOR * 0.2)).len(), 1);
+}
+
+#[test]
+fn what_was_declared_or_split_by_order_is_not_merged() {
+    let mut world = World::hashed(4);
+    world.reshape(Reshape::Split { fragment: "t_1".into(), at: None }, false);
+    assert_eq!(world.run(1000, &vec![]), []);
+}
+
+#[test]
+fn a_range_is_split_where_its_load_is_halved_unless_that_moves_on() {
+    let mut world = World::ranged();
+    assert_eq!(world.run(100, &(0..1000).map(|key| (key, 1.0)).collect()), []);
+    let demand = [spread((0..900).collect(), 200.0), spread((900..1000).collect(), 800.0)].concat();
+    assert_eq!(world.run(100, &demand), [(0, Decision::Split(0))]);
+    assert_eq!((world.place(936), world.place(938)), (0, 1));
+    assert_eq!(world.run(1000, &vec![]), [(COLD_FOR.as_secs(), Decision::Merge(0, 1))]);
+}
+
+#[test]
+fn a_table_has_a_most_of_fragments() {
+    let mut world = World::hashed(MOST_FRAGMENTS as u32 - 1);
+    assert_eq!(world.run(200, &world.skewed(1e5)).len(), 1);
+}

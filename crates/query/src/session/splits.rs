@@ -1,0 +1,104 @@
+//! SPLIT FRAGMENT, MERGE FRAGMENTS, SALT KEY and their like: what is begun goes on without the session, so none is part of a transaction.
+//!
+//! Invariant: an order names the table that those which lie with it are derived from, and its fragments, whichever of them the statement has named.
+
+use super::SqlSession;
+use crate::pg::parse::Splitting;
+use crate::{ddl, privileges};
+use atoll_model::{Catalog, Error, ErrorKind, Fragmentation, Reshape, Result, SqlType, Table, Value};
+use atoll_ports::session::{Execution, ResultColumn};
+use atoll_ports::splits::HotFragment;
+use datafusion::sql::sqlparser::ast::Expr;
+use std::sync::Arc;
+
+/// The columns of a statement's result.
+pub(super) fn columns(statement: &Splitting) -> Vec<ResultColumn> {
+    let names = ["table_name", "fragment", "action", "detail"];
+    let names = if matches!(statement, Splitting::SplitHot(_)) { &names[..] } else { &[] };
+    names.iter().map(|name| ResultColumn::new(*name, SqlType::Text)).collect()
+}
+
+impl SqlSession {
+    pub(super) async fn split(&mut self, statement: &Splitting) -> Result<Execution> {
+        let catalog = self.engine.cluster.catalog();
+        let (tag, command, what) = match statement {
+            Splitting::Split { .. } => ("SPLIT FRAGMENT", None, "split a fragment"),
+            Splitting::Merge { .. } => ("MERGE FRAGMENTS", None, "merge fragments"),
+            Splitting::Salt { buckets: Some(_), .. } => ("ALTER TABLE", Some("SALT KEY"), "salt a key"),
+            Splitting::Salt { buckets: None, .. } => ("ALTER TABLE", Some("UNSALT KEY"), "unsalt a key"),
+            Splitting::SplitHot(_) => ("SPLIT HOT FRAGMENTS", None, "split a fragment"),
+            Splitting::ResetStatistics => ("RESET FRAGMENT STATISTICS", None, "reset statistics of fragments"),
+        };
+        privileges::administrator(&catalog, &self.identity().current_user, what)?;
+        self.outside_of_blocks(command.unwrap_or(tag))?;
+        let splitter = self.engine.cluster.splitter();
+        let splitter = splitter.ok_or_else(|| Error::unsupported(format!("{tag} is not supported")))?;
+        let (root, reshape) = match statement {
+            Splitting::Split { fragment, table, at } => {
+                let (root, fragment) = of_root(&catalog, table.as_deref(), fragment)?;
+                let at = at.as_ref().map(|at| self.key_values(&catalog, root, at)).transpose()?;
+                (root, Reshape::Split { fragment, at })
+            }
+            Splitting::Merge { first, second, table } => {
+                let (root, lower) = of_root(&catalog, table.as_deref(), first)?;
+                let (other, upper) = of_root(&catalog, table.as_deref(), second)?;
+                if root.id != other.id {
+                    let message = format!("fragments \"{first}\" and \"{second}\" are of different tables");
+                    return Err(Error::new(ErrorKind::InvalidParameterValue, message));
+                }
+                (root, Reshape::Merge(lower, upper))
+            }
+            Splitting::Salt { table, key, buckets } => {
+                let root = root_by_key(&catalog, table)?;
+                let key = self.key_values(&catalog, root, key)?;
+                match *buckets {
+                    Some(buckets) => (root, Reshape::Salt { key, buckets }),
+                    None => (root, Reshape::Unsalt(key)),
+                }
+            }
+            Splitting::SplitHot(table) => {
+                let row = |HotFragment { table, fragment, action, detail }| {
+                    [table, fragment, action.to_owned(), detail].map(Value::Text).to_vec()
+                };
+                let rows = splitter.split_hot(table.as_deref()).await?.into_iter().map(row).collect();
+                return Ok(Execution::Rows { columns: columns(statement), rows, tag });
+            }
+            Splitting::ResetStatistics => {
+                splitter.reset_loads().await?;
+                return Ok(Execution::Done { tag, rows: None });
+            }
+        };
+        splitter.reshape(&root.name, reshape).await?;
+        Ok(Execution::Done { tag, rows: None })
+    }
+
+    /// Values of a table's fragmentation key. One that has no column is NULL: the catalog says what is wrong with their number.
+    fn key_values(&self, catalog: &Arc<Catalog>, table: &Table, given: &[Expr]) -> Result<Vec<Value>> {
+        let (state, positions) = (self.state(catalog, false)?, table.fragmentation_positions());
+        let value = |(n, expr): (usize, &Expr)| match positions.get(n) {
+            Some(at) => ddl::constant(&state, expr, &table.columns[*at].ty),
+            None => Ok(Value::Null),
+        };
+        given.iter().enumerate().map(value).collect()
+    }
+}
+
+/// The table that decides where a fragment's rows lie, and the name of its fragment that corresponds to that one.
+fn of_root<'a>(catalog: &'a Catalog, table: Option<&str>, fragment: &str) -> Result<(&'a Arc<Table>, String)> {
+    let (table, at) = catalog.fragment_named(table, fragment)?;
+    let root = catalog.root_of(table);
+    Ok((root, root.fragments[at].name.clone()))
+}
+
+/// The same table for one that is named, whose key has to be that one's.
+fn root_by_key<'a>(catalog: &'a Catalog, name: &str) -> Result<&'a Arc<Table>> {
+    let missing = || Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist"));
+    let table = catalog.table(name).ok_or_else(missing)?;
+    if matches!(table.fragmentation, Fragmentation::Derived { direct: false, .. }) {
+        return Err(Error::unsupported(format!(
+            "rows of table \"{name}\" lie with those of its parent, and have no key to salt"
+        ))
+        .hint(format!("They follow when a key of table \"{}\" is salted.", catalog.root_of(table).name)));
+    }
+    Ok(catalog.root_of(table))
+}
