@@ -61,6 +61,7 @@ pub(super) fn not_adoptable(relation: &str, site: &SiteName, why: &str) -> Error
 
 /// The comment that tells whose copy a table is.
 pub(super) fn comment(table: &Table, fragment: FragmentId) -> String {
-    let fragment = table.fragments.iter().find(|f| f.id == fragment).map_or("", |f| f.name.as_str());
+    let fragment =
+        table.fragments.iter().chain(table.heirs()).find(|f| f.id == fragment).map_or("", |f| f.name.as_str());
     format!("Atoll: fragment {fragment} of table {}", table.name)
 }

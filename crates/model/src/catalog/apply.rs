@@ -16,6 +16,7 @@ mod foreign;
 mod fragments;
 mod groups;
 mod heirs;
+mod leaderless;
 mod limits;
 mod materialized;
 mod names;
@@ -49,6 +50,7 @@ impl Catalog {
         next.check_copies_complete(self)?;
         next.check_topics_at_brokers(self)?;
         next.check_groups(self)?;
+        next.check_leaderless(self)?;
         next.forget_comments();
         next.forget_access();
         next.format = next.written_format();

@@ -109,8 +109,8 @@ impl Table {
 
     /// Whether writers cannot keep its heirs up to date, so that these are filled by the transaction that switches, while nobody writes.
     pub fn fills_heirs_under_lock(&self) -> bool {
-        // Its heir follows from another table's row, which a writer has not locked.
-        matches!(self.fragmentation, Fragmentation::Derived { direct: false, .. })
+        // A row's heir follows from another table's row, which a writer has not locked; or copies get rows from each other, and not from writers.
+        matches!(self.fragmentation, Fragmentation::Derived { direct: false, .. }) || self.leaderless().is_some()
     }
 }
 

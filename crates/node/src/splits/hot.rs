@@ -59,7 +59,15 @@ pub(super) async fn split_now(node: &Node, table: Option<&str>) -> Result<Vec<Ho
         }
         None => {
             let divides = |t: &&Arc<Table>| matches!(t.fragmentation, Fragmentation::Hash(_) | Fragmentation::Range(_));
-            catalog.tables.values().filter(divides).filter(|t| catalog.check_may_be_split(t).is_ok()).collect()
+            // The only fragment of a table has all of its load, which says nothing.
+            let has_several = |t: &&Arc<Table>| t.fragments.len() > 1 || t.splitting.auto;
+            catalog
+                .tables
+                .values()
+                .filter(divides)
+                .filter(has_several)
+                .filter(|t| catalog.check_may_be_split(t).is_ok())
+                .collect()
         }
     };
     // All are judged by the same moment.

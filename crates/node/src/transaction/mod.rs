@@ -13,6 +13,7 @@ mod foreign;
 mod groups;
 mod heirs;
 mod joining;
+mod leaderless;
 mod misplaced;
 mod outgoing;
 mod placement;
@@ -37,6 +38,7 @@ use atoll_model::{
     Timestamp, Value,
 };
 use atoll_ports::cluster::{FragmentRef, TableLock, Transaction, TransactionInfo, TransactionState, Use, Version};
+use atoll_ports::leaderless::SessionClock;
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
@@ -88,6 +90,10 @@ pub(crate) struct Txn {
     notes: AtomicBool,
     /// Fragments at databases that it has changed, and of which that is not over.
     changing: Mutex<Vec<FragmentId>>,
+    /// The copies of leaderless tables at which it works.
+    leaderless: Mutex<leaderless::Leaderless>,
+    /// Held while those catch up.
+    catching_up: tokio::sync::Mutex<()>,
 }
 
 struct State {
@@ -152,6 +158,8 @@ impl Txn {
             uses: Mutex::default(),
             notes: AtomicBool::new(false),
             changing: Mutex::default(),
+            leaderless: Mutex::default(),
+            catching_up: tokio::sync::Mutex::default(),
         })
     }
 
@@ -205,6 +213,7 @@ impl Txn {
         for fragment in self.changing.lock().drain(..) {
             self.node.changes.end(fragment);
         }
+        self.note_seen();
         self.held.lock().clear();
         self.shared.lock().clear();
         self.known.lock().clear();
@@ -234,6 +243,10 @@ impl Transaction for Txn {
         self.reads_once.store(true, Ordering::Relaxed);
     }
 
+    fn belongs_to(&self, session: &Arc<SessionClock>, request: Option<&str>) {
+        self.leaderless.lock().belongs_to(session, request);
+    }
+
     async fn begin_statement(&self) -> Result<()> {
         let coordinator = &self.node.coordinator;
         if self.options.isolation == Isolation::ReadCommitted && !self.state.lock().branches.is_empty() {
@@ -249,6 +262,9 @@ impl Transaction for Txn {
         let newest = self.node.definitions.load_full();
         self.notes.store(false, Ordering::Relaxed);
         self.uses.lock().clear();
+        if self.options.isolation == Isolation::ReadCommitted {
+            self.leaderless.lock().renew();
+        }
         let mut state = self.state.lock();
         state.since = self.node.changes.now();
         state.choices.clear();
@@ -274,6 +290,7 @@ impl Transaction for Txn {
         self.lock_catalog().await?;
         for table in tables {
             self.hold(table.id, TableLock::Exclusive).await?;
+            self.settle(table, None).await?;
         }
         self.begin_statement().await
     }
@@ -357,7 +374,7 @@ impl Transaction for Txn {
         values: &[Value],
     ) -> Result<Option<(usize, Row)>> {
         for at in self.fragments_of_unique(table, index, values).await? {
-            let replica = Self::first_replica(table, at)?;
+            let replica = self.working_replica(table, at).await?;
             let branch = self.branch_at(replica.site).await?;
             let finding = branch.find_unique(&replica, index, values, LockMode::Exclusive);
             if let Some(row) = self.node.watched(self.id, finding).await? {
@@ -405,6 +422,7 @@ impl Transaction for Txn {
 
     fn rollback_to(&self, savepoint: u64) {
         self.known.lock().clear();
+        self.forget_due();
         let mut state = self.state.lock();
         let at = savepoint as usize;
         state.savepoints.truncate(at + 1);
@@ -454,7 +472,8 @@ impl Transaction for Txn {
             self.rollback();
             return Err(Error::internal("events for a broker were not sent"));
         }
-        if let Err(error) = self.node.watched(self.id, self.check_all_deferred()).await {
+        if let Err(error) = self.node.watched(self.id, self.check_all_deferred()).await.and(self.check_write_quorums())
+        {
             self.rollback();
             return Err(error);
         }
@@ -467,7 +486,9 @@ impl Transaction for Txn {
             state.savepoints.clear();
             (std::mem::take(&mut state.branches), state.ddl.take())
         };
-        self.commit_branches(branches, ddl).await
+        let wrote = branches.iter().any(|(_, branch)| branch.has_writes());
+        let timestamp = self.commit_branches(branches, ddl).await?;
+        self.acknowledge(wrote).await.map(|()| timestamp)
     }
 
     fn rollback(&self) {

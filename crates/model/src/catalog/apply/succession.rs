@@ -62,6 +62,13 @@ impl Catalog {
     /// # Errors
     /// `NotSupported`.
     pub fn check_may_be_split(&self, root: &Table) -> Result<()> {
+        if root.leaderless().is_some() {
+            return Err(Error::unsupported(format!(
+                "the fragments of leaderless table \"{}\" cannot change",
+                root.name
+            ))
+            .detail("New fragments would not get the versions of its rows."));
+        }
         let is_special = |t: &Arc<Table>| self.topics.contains_key(&t.id) || t.name.starts_with(SYSTEM_SCHEMA);
         match self.co_located_tables(root.id).into_iter().find(is_special) {
             Some(table) => Err(Error::unsupported(format!("the fragments of \"{}\" cannot change", table.name))

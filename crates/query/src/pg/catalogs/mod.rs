@@ -9,6 +9,7 @@ mod creation;
 mod fragments;
 mod groups;
 mod information;
+mod leaderless;
 mod moves;
 mod nodes;
 mod relations;

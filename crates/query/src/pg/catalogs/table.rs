@@ -114,6 +114,7 @@ fn define(name: &'static str, columns: &'static str, rows: Rows) -> Definition {
                 "b" => SqlType::Bool,
                 "f" => SqlType::Float4,
                 "d" => SqlType::Float8,
+                "j" => SqlType::Jsonb,
                 "z" => SqlType::TimestampTz(None),
                 "j" => SqlType::Jsonb,
                 _ => SqlType::Text,
