@@ -127,8 +127,8 @@ impl SessionAccess for Access {
 
     fn may_select(&self, table: RelationId) -> bool {
         let footing = self.footing();
-        let held = footing.in_force().privileges_of(&self.who.current_user, atoll_model::Securable::Relation(table));
-        held.contain(atoll_model::Privileges::SELECT)
+        let held = footing.in_force().privileges_of(&self.who.current_user, Securable::Relation(table));
+        held.contain(Privileges::SELECT)
     }
 
     fn prepared_statements(&self) -> Vec<Row> {
@@ -151,11 +151,6 @@ impl SessionAccess for Access {
             )),
             found => Ok(found.is_some()),
         }
-    }
-
-    fn may_read(&self, table: RelationId) -> bool {
-        let held = self.footing().in_force().privileges_of(&self.who.current_user, Securable::Relation(table));
-        held.contain(Privileges::SELECT)
     }
 
     fn statements(&self) -> Vec<StatementTotals> {

@@ -23,7 +23,7 @@ fn row(s: &Source<'_>, x: &Table, f: &Fragment) -> Row {
     let sites = f.replicas.iter().filter_map(|id| s.catalog.sites.get(id)).map(|site| t(&site.name));
     let keys = match load {
         None => t("[]"),
-        Some(_) if !s.session.is_some_and(|session| session.may_read(x.id)) => Value::Null,
+        Some(_) if !s.session.is_some_and(|session| session.may_select(x.id)) => Value::Null,
         Some(load) => hot_keys(x, &load.hot_keys).map_or(Value::Null, t),
     };
     vec![

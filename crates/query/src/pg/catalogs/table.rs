@@ -116,7 +116,6 @@ fn define(name: &'static str, columns: &'static str, rows: Rows) -> Definition {
                 "d" => SqlType::Float8,
                 "j" => SqlType::Jsonb,
                 "z" => SqlType::TimestampTz(None),
-                "j" => SqlType::Jsonb,
                 _ => SqlType::Text,
             };
             let vector = matches!(letter, "v" | "w");

@@ -47,8 +47,6 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// # Errors
     /// `InsufficientPrivilege`.
     fn cancel(&self, process_id: i32) -> Result<bool>;
-    /// Whether the session may read a table.
-    fn may_read(&self, table: RelationId) -> bool;
     /// The rows of `atoll.statements`.
     fn statements(&self) -> Vec<StatementTotals>;
     /// The rows of `atoll.history`.
@@ -159,7 +157,7 @@ const ASKING: [&str; 30] = [
 ];
 
 /// System views whose rows are the session's.
-const OF_SESSION: [&str; 13] = [
+const OF_SESSION: [&str; 14] = [
     "pg_settings",
     "pg_prepared_statements",
     "pg_cursors",
