@@ -68,7 +68,8 @@ impl Remains {
             Some(_) => fragment.replicas.iter().any(is_own),
             None => fragment.replicas.iter().all(is_own) && fragment.joining.is_empty(),
         };
-        has && !self.unsettled.contains(&fragment.id)
+        let has_heirs = table.splitting.succession.as_ref().is_some_and(|s| s.sources.contains(&fragment.id));
+        has && !has_heirs && !self.unsettled.contains(&fragment.id)
     }
 
     /// How many fragments are served.

@@ -14,6 +14,7 @@ use crate::persist::Purge;
 use crate::purge::{self, Pending};
 use crate::sequences::{Journal, Sequences};
 use crate::sites::{Environment, Sites};
+use crate::splits::{self, Splits};
 use crate::start::Start;
 use crate::term::{Lead, Question, Term};
 use crate::transaction::{self, Txn};
@@ -33,6 +34,7 @@ use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::leaderless::{CopyInfo, LostUpdate};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{Branch, BranchOptions, FragmentStatistics, Lost, ParticipantId, Site, SiteTable};
+use atoll_ports::splits::Splitter;
 use atoll_ports::verify::Verified;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -68,6 +70,7 @@ pub struct Node {
     pub(crate) changes: Changes,
     pub(crate) purges: Mutex<Vec<Pending>>,
     pub(crate) copies: Copies,
+    pub(crate) splits: Splits,
     pub(crate) replicator: Option<Arc<Replicator>>,
     pub(crate) turn: AtomicUsize,
     row_ids: AtomicI64,
@@ -166,6 +169,7 @@ impl Node {
             changes: Changes::default(),
             purges: Mutex::new(purges.into_iter().map(pending).collect()),
             copies: Copies::default(),
+            splits: Splits::default(),
             replicator,
             turn: AtomicUsize::new(0),
             row_ids: AtomicI64::new(row_ids),
@@ -182,6 +186,7 @@ impl Node {
             tokio::spawn(purge::run(node.this.clone()));
             tokio::spawn(copies::run(node.this.clone()));
         }
+        splits::start(&node);
         tokio::spawn(island::keep_share(node.this.clone()));
         entered.stays();
         Ok(node)
@@ -256,6 +261,7 @@ impl Node {
             self.purges.lock().extend(dropped.into_iter().map(|purge| Pending { purge, boundary, version }));
         }
         self.copies.wake();
+        self.follow_splits();
     }
 
     /// An island's catalog hides what it does not serve: copies follow each other by the real one.
@@ -402,6 +408,10 @@ impl Cluster for Node {
             Some(term) => term.ask_lead(&Question::Moves).await.unwrap_or_else(|_| copies::moves(self)),
             None => copies::moves(self),
         }
+    }
+
+    fn splitter(&self) -> Option<Arc<dyn Splitter>> {
+        Some(self.handle())
     }
 
     async fn groups(&self) -> Vec<GroupInfo> {

@@ -15,6 +15,7 @@ mod endpoints;
 mod foreign;
 mod fragments;
 mod groups;
+mod heirs;
 mod leaderless;
 mod limits;
 mod materialized;
@@ -22,6 +23,7 @@ mod names;
 mod privileges;
 mod remove;
 mod roles;
+mod succession;
 #[cfg(test)]
 mod tests;
 mod topics;
@@ -42,6 +44,9 @@ impl Catalog {
     pub fn apply(&self, command: &CatalogCommand) -> Result<Catalog> {
         let mut next = self.clone();
         next.change(command)?;
+        if !matches!(command, CatalogCommand::Succession { .. }) {
+            next.give_up_disturbed(self);
+        }
         next.check_copies_complete(self)?;
         next.check_topics_at_brokers(self)?;
         next.check_groups(self)?;
@@ -72,6 +77,7 @@ impl Catalog {
             CatalogCommand::PromoteCopy { table, fragment, site } => self.promote_copy(table, fragment, site),
             CatalogCommand::SetBehind { site, lost } => self.set_behind(site, *lost),
             CatalogCommand::Rejoin { site } => self.rejoin(site),
+            CatalogCommand::Succession { table, step } => self.step_succession(table, step),
             CatalogCommand::DropIndex { name } => self.drop_index(name),
             CatalogCommand::CreateView { name, columns, query, depends_on, replace } => {
                 self.create_view(name, columns, query, depends_on, *replace)

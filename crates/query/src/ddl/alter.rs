@@ -392,7 +392,7 @@ fn first_words(text: &str) -> String {
 fn set_option(option: &SqlOption, catalog: &atoll_model::Catalog) -> Result<TableChange> {
     let refused = |name: &str| {
         Err(Error::unsupported(format!("ALTER TABLE … SET ({name} = …) is not supported"))
-            .hint("ALTER TABLE … SET takes the options on_replica_down, cache_ttl, write_quorum, read_quorum, sloppy_quorum and topology."))
+            .hint("ALTER TABLE … SET takes the options on_replica_down, auto_split, cache_ttl, write_quorum, read_quorum, sloppy_quorum and topology."))
     };
     let SqlOption::KeyValue { key, value } = option else { return refused(&option.to_string()) };
     let name = fold(key);
@@ -404,6 +404,7 @@ fn set_option(option: &SqlOption, catalog: &atoll_model::Catalog) -> Result<Tabl
     let value = value.unwrap_or_default();
     match name.as_str() {
         "on_replica_down" => super::options::on_replica_down(&value).map(TableChange::SetOnReplicaDown),
+        "auto_split" => super::options::truth(&name, &value).map(TableChange::SetAutoSplit),
         "cache_ttl" => super::options::period(&name, &value).map(TableChange::SetCacheTtl),
         name if super::leaderless::OPTIONS.contains(&name) => {
             super::leaderless::change(name, &value, catalog).map(TableChange::SetLeaderless)

@@ -11,7 +11,9 @@ use super::tallies::Tallies;
 use super::{StatementTotals, Totals};
 use crate::pg::{AdvisoryCall, SessionAccess};
 use crate::privileges::{self, Footing, Identity};
-use atoll_model::{Error, ErrorKind, FragmentId, Privileges, RelationId, Result, Row, Sequence, SiteId, Table};
+use atoll_model::{
+    Error, ErrorKind, FragmentId, Privileges, RelationId, Result, Row, Securable, Sequence, SiteId, Table,
+};
 use atoll_ports::cluster::{Cluster, Transaction};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -125,7 +127,7 @@ impl SessionAccess for Access {
 
     fn may_select(&self, table: RelationId) -> bool {
         let footing = self.footing();
-        let held = footing.in_force().privileges_of(&self.who.current_user, atoll_model::Securable::Relation(table));
+        let held = footing.in_force().privileges_of(&self.who.current_user, Securable::Relation(table));
         held.contain(Privileges::SELECT)
     }
 

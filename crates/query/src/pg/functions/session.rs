@@ -157,8 +157,7 @@ const ASKING: [&str; 30] = [
 ];
 
 /// System views whose rows are the session's.
-const OF_SESSION: [&str; 14] = [
-    "lost_updates",
+const OF_SESSION: [&str; 15] = [
     "pg_settings",
     "pg_prepared_statements",
     "pg_cursors",
@@ -169,9 +168,11 @@ const OF_SESSION: [&str; 14] = [
     "cached_answers",
     "history",
     "endpoints",
+    "fragments",
     "replica_uses",
     "consumers",
     "materialized_views",
+    "lost_updates",
 ];
 
 /// Whether an expression calls a function that asks the session, outside of its subqueries.
