@@ -4,7 +4,7 @@
 # without the password, which is another one each time. When the script ends, however it ends, all processes are stopped and all
 # files removed. PostgreSQL and MariaDB refuse to be run by root: then they run as the users of their packages, or as nobody.
 #
-# What a script gets: $work, an empty directory; $password; ${port[NAME]}; say, die, find_atoll, free_port, begin, wait_for, end_process,
+# What a script gets: $work, an empty directory; $password; ${port[NAME]}; say, die, find_atoll, is_taken, take_port, free_port, begin, wait_for, end_process,
 # start_postgres, query_postgres, start_mariadb, start_mariadb_again, query_mariadb.
 
 declare -A port=() process=() accounts=()
@@ -50,13 +50,25 @@ find_atoll() {
     fi
 }
 
+# is_taken PORT: whether somebody listens there.
+is_taken() { (: <>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
+
+# take_port NAME VARIABLE NUMBER: before anything is started, so that nobody else's server is taken for this script's.
+take_port() {
+    [[ $3 =~ ^[1-9][0-9]{0,4}$ ]] && (($3 < 65536)) || die "$2=$3 is no port"
+    if [[ " ${port[*]} " == *" $3 "* ]] || is_taken "$3"; then
+        die "port $3 is in use: set $2 to another one"
+    fi
+    port[$1]=$3
+}
+
 # Sets $free to a port on which nobody listens. Below those that the system gives to clients.
 free_port() {
     local tries
     for ((tries = 0; tries < 1000; tries++)); do
         free=$((12000 + RANDOM % 20000))
         [[ " ${port[*]} " == *" $free "* ]] && continue
-        (: <>"/dev/tcp/127.0.0.1/$free") 2>/dev/null || return 0
+        is_taken "$free" || return 0
     done
     die "no port is free"
 }

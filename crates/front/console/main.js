@@ -9,6 +9,8 @@ const SCREENS = new Map([
   ['map', ['Map', 'Where do my rows live?']],
   ['query', ['Query', 'What does the data say, and what does that cost?']],
   ['activity', ['Activity', 'What is slow, and who waits for whom?']],
+  ['load', ['Load', 'Which fragments are hot?']],
+  ['copies', ['Copies', 'Do leaderless copies agree, and what was lost?']],
   ['streams', ['Streams', 'Do events arrive, and how late?']],
   ['api', ['API', 'What can applications call, and how fast is it?']],
   ['cluster', ['Cluster', 'May I take this node away?']],

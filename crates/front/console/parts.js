@@ -98,13 +98,13 @@ export const Listing = ({ title, of, tools, ...rest }) => html`
 
 /**
  * Proposes a statement, which is shown and runs when the user says so. `sql` is its text, or a function of the value of `field`:
- * { label, value } or { label, options }. The dialog belongs to the page, so it stays as it is while panels change.
+ * { label, value, isOptional } or { label, options }. `onRun` is called before it runs, and what that returns when it has. The dialog belongs to the page, so it stays as it is while panels change.
  */
 export const propose = (proposal) => dispatchEvent(new CustomEvent('atoll-propose', { detail: proposal }));
 
 export const Action = (proposal) => html`<button onClick=${() => propose(proposal)}>${proposal.title}</button>`;
 
-export function Proposal({ title, note, sql, field, showsRows, onClose }) {
+export function Proposal({ title, note, sql, field, showsRows, onRun, onClose }) {
   const dialog = useRef();
   const [value, setValue] = useState(field?.value ?? field?.options?.[0] ?? '');
   const [{ busy, answer, error }, begin] = useWork();
@@ -114,7 +114,9 @@ export function Proposal({ title, note, sql, field, showsRows, onClose }) {
   }, []);
   const statement = field ? sql(value) : sql;
   const run = () => begin(async () => {
+    const hasRun = onRun?.(statement);
     const done = await ask(statement);
+    hasRun?.();
     refresh();
     if (!showsRows) dialog.current?.close();
     return done;
@@ -127,7 +129,7 @@ export function Proposal({ title, note, sql, field, showsRows, onClose }) {
         ${note && html`<p>${note}</p>`}
         ${field && html`<label>${field.label} ${field.options
           ? html`<select onInput=${onInput}>${field.options.map((option) => html`<option value=${option}>${option}</option>`)}</select>`
-          : html`<input required value=${value} onInput=${onInput} />`}</label>`}
+          : html`<input required=${!field.isOptional} value=${value} onInput=${onInput} />`}</label>`}
         <pre>${statement}</pre>
         <${Failure} error=${error} />
         ${answer && showsRows && html`<${Rows} of=${answer} />`}

@@ -175,6 +175,8 @@ kinds! {
     StatementCompletionUnknown = "40003", "statement_completion_unknown";
     /// `lock_timeout` passed.
     LockTimeout = "55P03", "lock_not_available";
+    /// The node has no copy of what the statement uses, and `atoll.forwarding` asks to be told.
+    NotOwner = "55R01", "not_owner";
     /// The statement was cancelled, or `statement_timeout` passed.
     QueryCanceled = "57014", "query_canceled";
     /// The server is shutting down.

@@ -217,6 +217,8 @@ pub trait Cluster: Send + Sync {
 pub struct NodeInfo {
     /// Its number.
     pub node: NodeId,
+    /// Whether it is the one that was asked.
+    pub is_this: bool,
     /// Where other nodes reach it.
     pub address: String,
     /// What the failure detector says: `alive`, `suspect`, `down` or `left`.

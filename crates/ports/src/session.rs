@@ -193,6 +193,19 @@ pub trait Session: Send {
         Zone::UTC
     }
 
+    /// What `SHOW` gives; `None`: there is no such setting.
+    fn setting(&self, _name: &str) -> Option<String> {
+        None
+    }
+
+    /// What `SET` does, without a statement that would be parsed and kept for each value.
+    ///
+    /// # Errors
+    /// `UndefinedObject`, `InvalidParameterValue`.
+    fn set_setting(&mut self, name: &str, _value: &str) -> Result<()> {
+        Err(Error::unsupported(format!("setting \"{name}\" is not supported")))
+    }
+
     /// Settings whose value clients must be told (`server_version`, `client_encoding`, `TimeZone`, `DateStyle`,
     /// `standard_conforming_strings`, `application_name`, `in_hot_standby` …): all of them after connecting.
     fn reported_settings(&self) -> Vec<(String, String)>;

@@ -91,6 +91,7 @@ impl Terms {
             let view = views.iter().find(|view| view.node == member.node);
             NodeInfo {
                 node: member.node,
+                is_this: member.node == self.me,
                 address: member.address,
                 state: view.map_or("unknown", |view| named(view.state)),
                 coordinates: register.filter(|now| now.holder.node == member.node).map(|now| now.epoch),

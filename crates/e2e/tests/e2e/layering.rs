@@ -36,6 +36,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "atoll-front",
         ],
     ),
+    ("atoll-client", &["atoll-model"]),
     // A black box: it can find out what a user could find out.
     ("atoll-e2e", &[]),
 ];
@@ -58,7 +59,7 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("rdkafka", &["atoll-adapters", "atoll"]),
     ("redis", &["atoll-adapters", "atoll"]),
     ("mysql_async", &["atoll-adapters", "atoll"]),
-    ("tokio-postgres", &["atoll-adapters", "atoll"]),
+    ("tokio-postgres", &["atoll-adapters", "atoll-client", "atoll"]),
     // openraft has its options from it.
     ("clap", &["atoll-peers", "atoll"]),
     ("tpchgen", &["atoll"]),
@@ -86,6 +87,7 @@ const CONFINED: &[(&str, &[&str])] = &[
             "atoll-peers",
             "atoll-query",
             "atoll-front",
+            "atoll-client",
             "atoll",
         ],
     ),

@@ -27,3 +27,11 @@ pub(super) async fn optional<T: DeserializeOwned + Default>(request: Request) ->
     }
     required(request).await
 }
+
+/// Makes sure that there is none, or an empty object: pages have to send one.
+pub(super) async fn none(request: Request) -> Result<(), Failure> {
+    #[derive(Default, serde::Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Empty {}
+    optional(request).await.map(|Empty {}| ())
+}

@@ -28,6 +28,8 @@ const FILES: &[(&str, &str)] = files![
     "screens/map.js",
     "screens/query.js",
     "screens/activity.js",
+    "screens/load.js",
+    "screens/copies.js",
     "screens/streams.js",
     "screens/api.js",
     "screens/cluster.js",

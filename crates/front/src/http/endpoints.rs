@@ -4,6 +4,8 @@
 //! is kept when the answer is an error; whatever a request says that no statement asks for is refused, so that nobody believes it was heard.
 
 use super::blobs;
+use super::built_in::{self, not_allowed};
+use super::carried::Carried;
 use super::json::Given;
 use super::measure::Route;
 use super::once::{self, Once};
@@ -35,7 +37,7 @@ pub(super) struct Endpoints {
     pub(super) description: utoipa::openapi::OpenApi,
 }
 
-/// Answers whatever Atoll itself has no path for.
+/// Answers whatever the router has no path for.
 pub(super) async fn call(
     State(endpoints): State<Arc<Endpoints>>,
     Extension(client): Extension<Client>,
@@ -48,18 +50,20 @@ pub(super) async fn call(
     let path: Vec<&str> = path.iter().map(String::as_str).collect();
     let found = catalog.endpoints_at(&path);
     if found.is_empty() {
-        return Err(not_found(uri).await);
+        return Ok(Box::pin(built_in::call(&endpoints, &*database, client, &path, request)).await);
     }
     // Without a body, which is the server's to leave out, HEAD is GET.
     let method = if request.method() == HttpMethod::HEAD { &HttpMethod::GET } else { request.method() };
     let Some(endpoint) = found.iter().find(|endpoint| endpoint.definition.method.name() == method.as_str()) else {
-        return Ok(not_allowed(method, &uri, &found));
+        let methods: Vec<&str> = found.iter().map(|endpoint| endpoint.definition.method.name()).collect();
+        return Ok(not_allowed(method, &uri, &methods.join(", ")));
     };
     let route = Route(endpoint.definition.path.clone());
     let began = Instant::now();
-    let answer = answer(&endpoints, &*database, (&catalog, endpoint), client, &path, request).await;
+    let carried = Carried::of(request.headers(), None)?;
+    let answer = answer(&endpoints, &*database, (&catalog, endpoint), (client, &carried), &path, request).await;
     database.answered(endpoint.id, began.elapsed(), answer.is_err());
-    let mut response = answer.into_response();
+    let mut response = carried.onto(answer);
     response.extensions_mut().insert(route);
     Ok(response)
 }
@@ -68,7 +72,7 @@ async fn answer(
     endpoints: &Endpoints,
     database: &dyn Database,
     (catalog, endpoint): (&Catalog, &Endpoint),
-    client: Client,
+    (client, carried): (Client, &Arc<Carried>),
     path: &[&str],
     request: Request,
 ) -> Result<Response, Failure> {
@@ -97,7 +101,7 @@ async fn answer(
         params: statement.parameters.iter().map(|name| given.value(name)).collect(),
     });
     let startup = endpoints.queries.startup(user.clone(), Some(catalog.owner_of(endpoint.id).to_owned()));
-    let terms = Terms { returns: Some(endpoint.definition.returns), once, is_stamped: false };
+    let terms = Terms { returns: Some(endpoint.definition.returns), once, is_stamped: false, carried: carried.clone() };
     let answer = endpoints.queries.clone().ask(database, startup, steps.collect(), terms).await?;
     if endpoint.definition.returns == Returns::Blob {
         // Ids may come from anywhere.
@@ -110,7 +114,7 @@ async fn answer(
     }
     let mut response = respond(&endpoint.definition, &answer);
     if answer.is_repeated {
-        response.headers_mut().insert("idempotency-replayed", HeaderValue::from_static("true"));
+        response.headers_mut().insert(once::REPLAYED, HeaderValue::from_static("true"));
     }
     Ok(response)
 }
@@ -134,18 +138,6 @@ fn decoded(uri: &Uri) -> Result<Vec<String>, Error> {
     let part = |part: &str| percent_decode_str(part).decode_utf8().map(|part| part.into_owned());
     let parts: Result<Vec<String>, _> = uri.path().split('/').skip(1).map(part).collect();
     parts.map_err(|_| Error::new(ErrorKind::InvalidEncoding, "the path is not UTF-8"))
-}
-
-fn not_allowed(method: &HttpMethod, uri: &Uri, found: &[&Arc<Endpoint>]) -> Response {
-    let methods: Vec<&str> = found.iter().map(|endpoint| endpoint.definition.method.name()).collect();
-    let allowed = methods.join(", ");
-    let error =
-        Error::unsupported(format!("{} does not take {method}", uri.path())).hint(format!("It takes {allowed}."));
-    let mut response = Failure::with_status(StatusCode::METHOD_NOT_ALLOWED, error).into_response();
-    if let Ok(allowed) = HeaderValue::from_str(&allowed) {
-        response.headers_mut().insert(header::ALLOW, allowed);
-    }
-    response
 }
 
 /// What a request gives for the parameters of an endpoint.

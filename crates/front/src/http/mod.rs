@@ -3,11 +3,15 @@
 //! Invariant: every answer but `/metrics`, blobs and the console is JSON; a request is bounded in the size of its head and body, in its time, and in
 //! the size of its answer; connections are bounded in number.
 
+mod actions;
 mod auth;
 mod blobs;
 mod body;
+mod built_in;
+mod carried;
 mod cluster;
 mod console;
+mod data;
 mod endpoints;
 mod entry;
 mod groups;
@@ -215,7 +219,20 @@ async fn metrics_text(State(observed): State<Observed>) -> impl IntoResponse {
         groups::select_quorum,
         cluster::timestamp,
         cluster::timestamps,
-        token::issue
+        token::issue,
+        data::read::rows,
+        data::read::row,
+        data::read::range,
+        data::read::index,
+        data::write::insert,
+        data::write::update,
+        data::write::delete,
+        actions::check_hot_partitions,
+        actions::reset_metrics,
+        actions::mark_hot_key,
+        actions::split_partition,
+        actions::merge_partitions,
+        actions::rebalance
     ),
     components(schemas(blobs::BlobAnswer, query::QueryRequest, query::QueryAnswer, query::AnswerColumn, ErrorAnswer)),
     modifiers(&Authentication)

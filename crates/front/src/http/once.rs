@@ -14,8 +14,24 @@ use std::borrow::Cow;
 /// The header by which a request asks for that.
 pub(super) const HEADER: &str = "idempotency-key";
 
+/// The header of an answer to a request that has come before.
+pub(super) const REPLAYED: &str = "idempotency-replayed";
+
 /// Longest key, in bytes.
 const MAX_KEY: usize = 255;
+
+/// The header's value.
+///
+/// # Errors
+/// 22023 for what is no key.
+pub(super) fn key(value: &HeaderValue) -> Result<&str> {
+    value.to_str().ok().filter(|key| (1..=MAX_KEY).contains(&key.len())).ok_or_else(|| {
+        Error::new(
+            ErrorKind::InvalidParameterValue,
+            format!("an Idempotency-Key has 1 to {MAX_KEY} characters of ASCII"),
+        )
+    })
+}
 
 /// What is kept of an answer: all that an endpoint gives of it.
 #[derive(Serialize, Deserialize)]
@@ -37,12 +53,7 @@ impl Once {
     /// # Errors
     /// 22023 for what is no key.
     pub(super) fn of(key: &HeaderValue, endpoint: String, user: &str, request: &[&str]) -> Result<Once> {
-        let key = key.to_str().ok().filter(|key| (1..=MAX_KEY).contains(&key.len())).ok_or_else(|| {
-            Error::new(
-                ErrorKind::InvalidParameterValue,
-                format!("an Idempotency-Key has 1 to {MAX_KEY} characters of ASCII"),
-            )
-        })?;
+        let key = self::key(key)?;
         let mut digest = Context::new(&SHA256);
         for part in request {
             digest.update(&(part.len() as u64).to_le_bytes());

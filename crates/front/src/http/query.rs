@@ -5,6 +5,7 @@
 
 use super::FIRST_PROCESS_ID;
 use super::auth::Guard;
+use super::carried::{Achieved, Carried};
 use super::json::{self, Given};
 use super::once::Once;
 use super::trace::{Trace, Tracer};
@@ -17,6 +18,7 @@ use atoll_model::{Error, ErrorKind, Result, Returns, SqlType, Value, Zone};
 use atoll_ports::session::{Canceller, Database, Execution, ResultColumn, Session, Startup, TransactionStatus};
 use axum::Json;
 use axum::extract::{Extension, Request, State};
+use axum::response::Response;
 use futures::StreamExt;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -71,6 +73,9 @@ pub(super) struct QueryAnswer {
     /// Of a request that has written: one as `/timestamp` gives them, if there is one to be had.
     #[serde(skip_serializing_if = "Option::is_none")]
     timestamp: Option<u64>,
+    /// Of a request that has written to a leaderless table.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) achieved: Option<Achieved>,
     /// Whether rows beyond the limit were left out of `data`.
     truncated: bool,
     /// Notices and warnings.
@@ -95,6 +100,7 @@ impl QueryAnswer {
             rows_affected: 0,
             executed_on: None,
             timestamp: None,
+            achieved: None,
             truncated: false,
             notices: vec![],
             is_repeated: true,
@@ -137,6 +143,7 @@ pub(super) struct AnswerColumn {
 #[utoipa::path(
     post,
     path = "/query",
+    params(("Atoll-Session" = Option<String>, Header, description = "As the last answer had it")),
     request_body = QueryRequest,
     responses(
         (status = 200, description = "The statement ran and is committed", body = QueryAnswer),
@@ -150,19 +157,20 @@ pub(super) async fn query(
     Extension(client): Extension<Client>,
     Extension(database): Extension<Arc<dyn Database>>,
     request: Request,
-) -> Result<Json<QueryAnswer>, Failure> {
+) -> Result<Response, Failure> {
     // Before the body is read: who has no business here may not send megabytes either.
     let user = queries.guard.user(&*database, client, request.headers(), request.uri()).await?;
+    let carried = Carried::of(request.headers(), None)?;
     let request: QueryRequest = body::required(request).await?;
     let params = request.params.into_iter().map(Given::Text).collect();
     let step = Step { sql: request.query, declared: vec![], params };
     let startup = queries.startup(user, None);
-    let terms = Terms { is_stamped: true, ..Terms::default() };
-    let mut answer = queries.clone().ask(&*database, startup, vec![step], terms).await?;
-    if !answer.trace.is_empty() {
+    let terms = Terms { is_stamped: true, carried: carried.clone(), ..Terms::default() };
+    let mut answer = queries.clone().ask(&*database, startup, vec![step], terms).await;
+    if let Some(answer) = answer.as_mut().ok().filter(|answer| !answer.trace.is_empty()) {
         answer.executed_on = Some(queries.tracer.sites(&answer.trace, &database.catalog()).await);
     }
-    Ok(Json(answer))
+    Ok(carried.onto(answer.map(Json).map_err(Failure::from)))
 }
 
 /// What is promised of an answer.
@@ -174,6 +182,8 @@ pub(super) struct Terms {
     pub(super) once: Option<Once>,
     /// It has a timestamp, if anything was written.
     pub(super) is_stamped: bool,
+    /// What its session begins with, and leaves behind.
+    pub(super) carried: Arc<Carried>,
 }
 
 /// A text of statements, which may have parameters if it is a single one.
@@ -250,6 +260,7 @@ async fn run(
     steps: Vec<Step>,
     terms: Terms,
 ) -> Result<QueryAnswer> {
+    terms.carried.enter(session.as_mut())?;
     let mut answer = agreed(&queries, session.as_mut(), &canceller, &steps, &terms).await;
     if answer.is_err() {
         session.fail();
@@ -261,8 +272,10 @@ async fn run(
                 .hint("Send the whole transaction in one request; without BEGIN it is one already."));
     }
     let synced = session.sync(answer.is_err()).await;
+    terms.carried.leave(&*session);
     let mut answer =
         answer.and_then(|answer| synced.map(|()| answer)).inspect_err(|error| queries.metrics.error(error))?;
+    answer.achieved = Achieved::of(&*session);
     answer.notices = session.notices().into_iter().map(|n| format!("{}: {}", n.severity, n.message)).collect();
     Ok(answer)
 }
@@ -466,6 +479,7 @@ impl Rows {
             rows_affected: count.unwrap_or(0),
             executed_on: None,
             timestamp: None,
+            achieved: None,
             truncated: self.truncated,
             notices: Vec::new(),
             is_repeated: false,

@@ -38,6 +38,7 @@ impl Process for Member {
     fn nodes(&self) -> Vec<NodeMetrics> {
         let node = |node, state, round_trip| NodeInfo {
             node: NodeId(node),
+            is_this: node == 1,
             address: format!("n{node}:1"),
             state,
             coordinates: (node == 1).then_some(4),

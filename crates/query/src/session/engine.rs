@@ -149,6 +149,7 @@ impl Shared {
             listed,
             notices,
             used: Arc::default(),
+            forwarded: Default::default(),
         })
     }
 

@@ -21,6 +21,7 @@ mod describe;
 mod endpoints;
 mod engine;
 mod events;
+mod forwarding;
 mod history;
 mod listed;
 mod locate;
@@ -98,6 +99,7 @@ pub(crate) struct SqlSession {
     listed: activity::Listed,
     notices: Vec<Notice>,
     used: tallies::Used,
+    forwarded: forwarding::Forwarded,
 }
 
 impl SqlSession {
@@ -521,6 +523,7 @@ impl Session for SqlSession {
         } else {
             self.engine.tallies.count(prepared, self.current.txn(), &self.used, began, result)
         };
+        let result = self.watch_forwarding(prepared, result);
         if let Err(error) = &result {
             tracing::debug!(sqlstate = error.kind().sqlstate(), error = %error, "statement failed");
             self.current.fail();
@@ -563,6 +566,14 @@ impl Session for SqlSession {
         self.identity().zone.clone()
     }
 
+    fn setting(&self, name: &str) -> Option<String> {
+        self.settings.get(name).ok().map(str::to_owned)
+    }
+
+    fn set_setting(&mut self, name: &str, value: &str) -> Result<()> {
+        self.set_one(name, Some(value), false)
+    }
+
     fn reported_settings(&self) -> Vec<(String, String)> {
         self.settings.reported()
     }
@@ -574,6 +585,7 @@ impl Session for SqlSession {
     }
 
     fn notices(&mut self) -> Vec<Notice> {
+        self.notices.extend(self.forwarded.take_notice());
         std::mem::take(&mut self.notices)
     }
 

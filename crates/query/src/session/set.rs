@@ -95,7 +95,7 @@ impl SqlSession {
         }
     }
 
-    fn set_one(&mut self, name: &str, value: Option<&str>, local: bool) -> Result<()> {
+    pub(super) fn set_one(&mut self, name: &str, value: Option<&str>, local: bool) -> Result<()> {
         if name.eq_ignore_ascii_case("role") {
             return self.set_role(value.filter(|role| !role.eq_ignore_ascii_case("none")), local);
         }

@@ -3,6 +3,7 @@
 //! Invariant: a setting that would change answers is honoured or refused; those that tools send by habit and that change nothing
 //! here (`extra_float_digits`, `client_min_messages` …) are kept and shown. Names with a dot are the user's own, as in PostgreSQL.
 
+use super::forwarding::Forwarding;
 use crate::privileges::Identity;
 use atoll_model::text::DateStyle;
 use atoll_model::{Error, ErrorKind, Result, Zone};
@@ -32,9 +33,10 @@ const REPORTED: [&str; 13] = [
 ];
 
 /// (name, default): what may be set and changes nothing, or is looked at by this module.
-const KNOWN: [(&str, &str); 62] = [
+const KNOWN: [(&str, &str); 63] = [
     ("application_name", ""),
     ("atoll.cache_ttl", "tables"),
+    ("atoll.forwarding", "on"),
     ("atoll.read_consistency", "cluster"),
     ("atoll.small_plans", "on"),
     ("bytea_output", "hex"),
@@ -147,6 +149,7 @@ struct Effective {
     read_only: bool,
     synchronous_commit: bool,
     read_consistency: ReadConsistency,
+    forwarding: Forwarding,
     cache_ttl: Option<Duration>,
     small_plans: bool,
 }
@@ -165,6 +168,7 @@ impl Effective {
                 "follower" => ReadConsistency::Follower,
                 _ => ReadConsistency::Cluster,
             },
+            forwarding: Forwarding::named(&values["atoll.forwarding"]),
             small_plans: values["atoll.small_plans"] == "on",
             cache_ttl: duration(&values["atoll.cache_ttl"]),
         }
@@ -364,6 +368,7 @@ impl Settings {
             "bytea_output" => only(&["hex"]),
             "standard_conforming_strings" => only(&["on", "true", "1", "yes"]).map(|_| "on".into()),
             "atoll.cache_ttl" if lower == "tables" => Ok(lower),
+            "atoll.forwarding" => only(&["on", "notice", "off"]).map(|_| lower.clone()),
             "atoll.small_plans" => only(&["on", "off"]).map(|_| lower.clone()),
             "atoll.read_consistency" => only(&["site", "cluster", "follower"]).map(|_| lower.clone()),
             "default_transaction_isolation" | "transaction_isolation" => {
@@ -473,6 +478,11 @@ impl Settings {
     /// What reads over several sites promise in new transactions.
     pub(crate) fn read_consistency(&self) -> ReadConsistency {
         self.effective.read_consistency
+    }
+
+    /// What becomes of statements about rows of other nodes.
+    pub(super) fn forwarding(&self) -> Forwarding {
+        self.effective.forwarding
     }
 
     /// For how long answers are kept; zero: none are given or kept; `None`: as the tables say.

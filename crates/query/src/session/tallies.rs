@@ -31,7 +31,7 @@ const MAX_TEXT: usize = 16 << 10;
 /// All that is counted.
 #[derive(Default)]
 pub(crate) struct Tallies {
-    is_off: bool,
+    pub(super) is_off: bool,
     /// By user and text.
     statements: Mutex<HashMap<(String, String), Arc<Known>>>,
     endpoints: Mutex<BTreeMap<RelationId, Tally>>,

@@ -154,6 +154,7 @@ pub(super) fn tables() -> Vec<Definition> {
     ];
     tables.extend(super::transactions::tables());
     tables.extend(super::groups::tables());
+    tables.push(super::maps::table());
     tables.push(super::moves::table());
     tables.push(super::nodes::table());
     tables

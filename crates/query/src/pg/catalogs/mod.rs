@@ -8,6 +8,7 @@ mod atoll;
 mod creation;
 mod groups;
 mod information;
+mod maps;
 mod moves;
 mod nodes;
 mod relations;

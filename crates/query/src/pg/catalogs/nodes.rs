@@ -9,7 +9,7 @@ use std::time::Duration;
 pub(super) fn table() -> Definition {
     define(
         "nodes",
-        "node:l address:t state:t is_coordinator:b epoch:l is_leader:b lag:l round_trip_us:l uptime_s:l crashes:l",
+        "node:l address:t state:t is_coordinator:b epoch:l is_leader:b lag:l round_trip_us:l uptime_s:l crashes:l is_this:b",
         |s| {
             let micros = |time: Duration| number(time.as_micros().try_into().unwrap_or(u64::MAX));
             let row = |x: NodeInfo| {
@@ -24,6 +24,7 @@ pub(super) fn table() -> Definition {
                     x.round_trip.map_or(Value::Null, micros),
                     number(x.uptime.as_secs()),
                     Value::Int8(x.crashes.into()),
+                    b(x.is_this),
                 ]
             };
             s.cluster.nodes().into_iter().map(row).collect()

@@ -1,0 +1,109 @@
+//! The nodes that a client was given, and which of them to try next.
+//!
+//! Invariant: a connection is taken out while it is used, so one whose statement was given up midway is closed and never used again.
+
+use crate::Error;
+use crate::connection::Connection;
+use atoll_model::NodeId;
+use futures::future::join_all;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+use tokio_postgres::tls::MakeTlsConnect;
+use tokio_postgres::{Config, Socket};
+
+/// For how long a node that has failed is the last choice.
+const REST: Duration = Duration::from_secs(5);
+
+struct Node {
+    config: Config,
+    /// Its number, as it has last told it; `Some(None)`: a database by itself; `None`: it has never answered.
+    id: Option<Option<NodeId>>,
+    connection: Option<Connection>,
+    failed_at: Option<Instant>,
+}
+
+pub(crate) struct Nodes<T> {
+    all: Vec<Node>,
+    tls: T,
+    connect_timeout: Duration,
+    turn: usize,
+}
+
+impl<T> Nodes<T>
+where
+    T: MakeTlsConnect<Socket> + Clone,
+    T::Stream: Send + 'static,
+{
+    /// Connects to all.
+    ///
+    /// # Errors
+    /// That of the first, if none answers.
+    pub(crate) async fn connect(configs: Vec<Config>, tls: T, connect_timeout: Duration) -> Result<Self, Error> {
+        let node = |config| Node { config, id: None, connection: None, failed_at: None };
+        let mut nodes = Nodes { all: configs.into_iter().map(node).collect(), tls, connect_timeout, turn: 0 };
+        let opened = join_all((0..nodes.all.len()).map(|at| nodes.open(at))).await;
+        let mut first = None;
+        for (at, connection) in opened.into_iter().enumerate() {
+            match connection {
+                Ok(connection) => nodes.put_back(at, connection),
+                Err(error) => {
+                    nodes.has_failed(at);
+                    first.get_or_insert(error);
+                }
+            }
+        }
+        match nodes.all.iter().any(|node| node.connection.is_some()) {
+            true => Ok(nodes),
+            false => Err(first.unwrap_or_else(|| Error::Misuse("a client needs the address of a node".into()))),
+        }
+    }
+
+    async fn open(&self, at: usize) -> Result<Connection, Error> {
+        let opened = timeout(self.connect_timeout, Connection::open(&self.all[at].config, self.tls.clone())).await;
+        opened.unwrap_or(Err(Error::Timeout(self.connect_timeout)))
+    }
+
+    /// The connection to a node, or a new one.
+    pub(crate) async fn take(&mut self, at: usize) -> Result<Connection, Error> {
+        match self.all[at].connection.take().filter(|connection| !connection.client().is_closed()) {
+            Some(connection) => Ok(connection),
+            None => self.open(at).await,
+        }
+    }
+}
+
+impl<T> Nodes<T> {
+    pub(crate) fn count(&self) -> usize {
+        self.all.len()
+    }
+
+    /// The best node: one that has not failed of late, or else the longest ago; of those, an owner. `spreads`: equals take turns; otherwise it is the first owner,
+    /// so that the writes of a row meet at one copy and do not conflict.
+    pub(crate) fn choose(&mut self, owners: &[NodeId], spreads: bool) -> usize {
+        let rank = |node: &Node| {
+            let place = match node.id {
+                Some(id) => owners.iter().position(|owner| Some(*owner) == id),
+                // It may be the owner, and has to be asked to know.
+                None => Some(owners.len()),
+            };
+            (
+                node.failed_at.filter(|at| at.elapsed() < REST),
+                place.map_or(usize::MAX, |at| if spreads { 0 } else { at }),
+            )
+        };
+        let ranks: Vec<_> = self.all.iter().map(rank).collect();
+        let best: Vec<usize> = (0..ranks.len()).filter(|at| ranks.iter().all(|rank| ranks[*at] <= *rank)).collect();
+        self.turn = self.turn.wrapping_add(1);
+        // By the golden ratio: a counter would keep step with a client that alternates between two keys.
+        best[((self.turn as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize % best.len()]
+    }
+
+    pub(crate) fn put_back(&mut self, at: usize, connection: Connection) {
+        self.all[at].id = Some(connection.node);
+        self.all[at].connection = Some(connection);
+    }
+
+    pub(crate) fn has_failed(&mut self, at: usize) {
+        self.all[at].failed_at = Some(Instant::now());
+    }
+}

@@ -1,0 +1,56 @@
+//! Which statements the driver takes.
+//!
+//! Invariant: none leaves anything in its connection. After a BEGIN, later writes at that node would be acknowledged and never committed.
+
+use crate::Error;
+
+const FIRST_WORDS: [&str; 7] = ["select", "with", "values", "table", "insert", "update", "delete"];
+
+/// # Errors
+/// [`Error::Misuse`] unless it is a query or changes rows.
+pub(crate) fn check(sql: &str) -> Result<(), Error> {
+    let word = first_word(sql);
+    if FIRST_WORDS.iter().any(|known| known.eq_ignore_ascii_case(word)) {
+        return Ok(());
+    }
+    Err(Error::Misuse(format!(
+        "the driver runs queries, INSERT, UPDATE and DELETE, and not \"{word}\": use a connection of tokio-postgres"
+    )))
+}
+
+fn first_word(mut sql: &str) -> &str {
+    // Comments nest.
+    let mut depth = 0_usize;
+    loop {
+        let mut characters = sql.chars();
+        sql = match characters.next() {
+            _ if sql.starts_with("/*") => {
+                depth += 1;
+                &sql[2..]
+            }
+            _ if depth > 0 && sql.starts_with("*/") => {
+                depth -= 1;
+                &sql[2..]
+            }
+            Some(c) if depth > 0 || c == '(' || c.is_whitespace() => characters.as_str(),
+            _ if sql.starts_with("--") => sql.trim_start_matches(|c| !matches!(c, '\n' | '\r')),
+            _ => return &sql[..sql.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(sql.len())],
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn comments_hide_no_statement() {
+        for sql in ["SELECT 1", " (\nselect 1)", "-- begin\nUPDATE t SET n = 1", "/* é /* b */ begin */ DELETE FROM t"]
+        {
+            assert!(check(sql).is_ok(), "{sql}");
+        }
+        for sql in ["", "BEGIN", "/* /* */ select */ BEGIN", "-- select", "/* select", "SET ROLE ann", "selection"] {
+            assert!(check(sql).is_err(), "{sql}");
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! `atoll-client` at a cluster of three, and `atoll.forwarding`, by which it is told that its map is old.
+
+use atoll_client::tokio_postgres::{Config, NoTls};
+use atoll_client::{Client, Error, Key, Options};
+use atoll_e2e::asking::{becomes, connect, refused, rows, run};
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::forwarder::Forwarder;
+use atoll_e2e::server::Server as _;
+use std::time::Duration;
+
+type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// A client that reaches each node by a way that can break.
+async fn client_of(cluster: &Cluster) -> Outcome<(Client, Vec<Forwarder>)> {
+    let ways = (1..=3).map(|id| Forwarder::to(cluster.node(id).address())).collect::<Result<Vec<_>, _>>()?;
+    let configs = ways.iter().map(|way| format!("postgres://atoll@{}/atoll", way.address()).parse::<Config>());
+    let configs = configs.collect::<Result<Vec<_>, _>>()?;
+    let options = Options { attempt_timeout: Duration::from_secs(8), ..Options::default() };
+    Ok((Client::connect(configs, NoTls, options).await?, ways))
+}
+
+fn key(table: &str, id: i32) -> Key {
+    Key::of(table).with("id", id)
+}
+
+#[test]
+fn a_node_says_that_it_is_not_the_owner() {
+    let cluster = Cluster::start_with(2, &|node| vec![("ATOLL_STATISTICS", (node.id == 1).to_string())]);
+    let tables = "CREATE TABLE at1 (id int PRIMARY KEY) WITH (fragments = 1, sites = 'main');
+                  CREATE TABLE at2 (id int PRIMARY KEY) WITH (fragments = 1, sites = 'node2');
+                  CREATE TABLE at_both (id int PRIMARY KEY) WITH (sites = 'main, node2', replication = 'all')";
+    run(&mut connect(&cluster), tables);
+    for (node, own, other) in [(1, "at1", "at2"), (2, "at2", "at1")] {
+        let mut client = connect(cluster.node(node));
+        run(&mut client, "SET atoll.forwarding = off");
+        for sql in [
+            "INSERT INTO t VALUES (0)",
+            "SELECT * FROM t WHERE id = 1",
+            "SELECT count(*) FROM t",
+            "DELETE FROM t WHERE id = 0",
+        ] {
+            let of = |table: &str| sql.replace(" t", &format!(" {table}"));
+            let (sqlstate, message) = refused(&mut client, &of(other));
+            assert!(sqlstate == "55R01" && message.contains(&format!("at node {}", 3 - node)), "{sql}: {message}");
+            run(&mut client, &of(own));
+            run(&mut client, &of("at_both"));
+        }
+        refused(&mut client, &format!("INSERT INTO {other} VALUES (1)"));
+        run(&mut client, "SET atoll.forwarding = notice");
+        assert_eq!(
+            rows(&mut client, &format!("SELECT count(*) FROM {other}")),
+            ["0"],
+            "what is refused is not written"
+        );
+    }
+}
+
+#[tokio::test]
+async fn it_goes_where_rows_lie() -> Outcome {
+    let cluster = Cluster::start(3);
+    let mut admin = connect(&cluster);
+    run(&mut admin, "CREATE TABLE t (id int PRIMARY KEY, v text) WITH (fragments = 6)");
+    run(&mut admin, "CREATE TABLE copied (id int PRIMARY KEY) WITH (sites = 'node2, node3', replication = 'all')");
+    let (mut client, ways) = client_of(&cluster).await?;
+    // Its futures can go to other threads.
+    let mut client = tokio::spawn(async move {
+        for id in 0..30 {
+            assert_eq!(client.write(&key("t", id), "INSERT INTO t VALUES ($1, 'new')", &[&id]).await?.count, Some(1));
+            assert_eq!(client.read(&key("t", id), "SELECT v FROM t WHERE id = $1", &[&id]).await?.len(), 1);
+        }
+        Ok::<_, Error>(client)
+    })
+    .await??;
+    assert_eq!((client.statistics().forwarded, client.statistics().maps), (0, 1));
+
+    let before = client.statistics().answered.clone();
+    for _ in 0..20 {
+        client.read(&key("copied", 1), "SELECT count(*) FROM copied", &[]).await?;
+    }
+    let reads: Vec<u64> = client.statistics().answered.iter().zip(before).map(|(now, before)| now - before).collect();
+    assert!(reads[0] == 0 && reads[1] >= 7 && reads[2] >= 7, "{reads:?}");
+
+    let seven = key("t", 7);
+    let (site, node) = if client.owners(&seven).await? == [2] { ("node3", 3) } else { ("node2", 2) };
+    let fragment = rows(&mut admin, "SELECT atoll.locate('t', 7)").concat();
+    run(&mut admin, &format!("MOVE FRAGMENT {fragment} TO {site}"));
+    for _ in 0..2 {
+        assert_eq!(client.read(&seven, "SELECT v FROM t WHERE id = 7", &[]).await?.len(), 1);
+        assert_eq!(client.statistics().forwarded, 1);
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    assert_eq!(client.owners(&seven).await?, [node]);
+
+    let owner = &ways[usize::from(node) - 1];
+    owner.end_one_at("lost", true);
+    let append = "UPDATE t SET v = v || $1 WHERE id = 7";
+    let unknown = client.write(&seven, append, &[&"lost"]).await;
+    assert!(matches!(unknown, Err(Error::Unknown(_))) && client.statistics().retries == 0, "{unknown:?}");
+    owner.break_now();
+    assert_eq!(client.write(&seven, append, &[&"!"]).await?.count, Some(1), "another node passes it on");
+
+    let written = client.read(&seven, "DELETE FROM t", &[]).await;
+    assert_eq!(written.as_ref().err().and_then(Error::sqlstate), Some("25006"), "{written:?}");
+    assert!(matches!(client.write(&seven, "BEGIN", &[]).await, Err(Error::Misuse(_))));
+    assert!(matches!(client.owners(&Key::of("t").with("id", "seven")).await, Err(Error::Misuse(_))));
+    Ok(())
+}
+
+#[tokio::test]
+async fn increments_count_once_while_answers_are_lost_and_a_node_dies() -> Outcome {
+    let mut cluster = Cluster::start(3);
+    let table = "CREATE TABLE t (id int PRIMARY KEY, n counter, note text)
+                 WITH (fragments = 1, replicas = 3, replication = 'leaderless', conflict = 'crdt', write_quorum = 2)";
+    run(&mut connect(&cluster), table);
+    let ((mut client, ways), one) = (client_of(&cluster).await?, key("t", 1));
+    let inserted = client.write(&one, "INSERT INTO t VALUES (1, 0, '')", &[]).await?;
+    assert!(inserted.achieved.is_some_and(|achieved| achieved.natural >= 2), "{inserted:?}");
+    let first = usize::from(client.owners(&one).await?[0]);
+    let count = async |client: &mut Client| {
+        Ok::<i64, Error>(client.read(&one, "SELECT n FROM t WHERE id = 1", &[]).await?[0].get(0))
+    };
+    for n in 1..=60 {
+        let note = if n % 10 == 5 { "lose" } else { "keep" };
+        if n % 10 == 5 {
+            ways.iter().for_each(|way| way.end_one_at("lose", n % 20 == 5));
+        }
+        if n == 58 {
+            cluster.kill(first);
+        }
+        client.write(&one, "UPDATE t SET n = n + 1, note = $1 WHERE id = 1", &[&note]).await?;
+        ways.iter().for_each(Forwarder::spare);
+        assert!(count(&mut client).await? >= n, "a session reads its writes at each node");
+    }
+    assert!(client.statistics().retries >= 6, "{:?}", client.statistics());
+    becomes(&mut connect(&cluster), "SELECT n FROM t", &["60"]);
+
+    let (mut other, _ways) = client_of(&cluster).await?;
+    other.follow(client.session_clock()).await?;
+    assert_eq!(count(&mut other).await?, 60);
+    assert_eq!(other.follow("nonsense").await.as_ref().err().and_then(Error::sqlstate), Some("22023"));
+    Ok(())
+}

@@ -1,0 +1,91 @@
+//! `examples/leaderless`, used as its README says: the lines that it prints are run as they stand.
+
+use atoll_e2e::repository;
+use atoll_e2e::server::{atoll_command, free_port};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::{Value, json};
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
+
+/// A script, which is ended, and ends its nodes, when it is dropped.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if let Ok(id) = self.0.id().try_into() {
+            let _ = kill(Pid::from_raw(id), Signal::SIGTERM);
+        }
+        let _ = self.0.wait();
+    }
+}
+
+/// Starts a script, and reads what it prints until it only stays up.
+fn start(script: &str, within: &Path) -> Outcome<(Running, String)> {
+    let mut command = Command::new("timeout");
+    command.args(["--kill-after=30", "180"]).arg(repository().join("examples/leaderless").join(script));
+    command.env("ATOLL", atoll_command()?.get_program()).env("HTTP_PORT", free_port()?.to_string());
+    let mut running = Running(command.env("TMPDIR", within).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?);
+    let mut printed = String::new();
+    for line in BufReader::new(running.0.stdout.take().ok_or("no output")?).lines() {
+        printed += &(line? + "\n");
+        if printed.ends_with("until Ctrl-C.\n") {
+            return Ok((running, printed));
+        }
+    }
+    Err(format!("{script} has ended:\n{printed}").into())
+}
+
+#[test]
+fn both_sides_of_a_cut_take_writes() -> Outcome {
+    let directory = tempfile::tempdir()?;
+    let (running, printed) = start("run", directory.path())?;
+    let bare = printed.replace(' ', "");
+    let (cut, healed) = bare.split_once("Thecutishealed").ok_or(printed.clone())?;
+    assert!(cut.contains("ann|tea|3") && cut.contains("ann|tea|5") && healed.contains("ann|tea|7"), "{printed}");
+    assert!(healed.contains("1|buyblacktea|[{") && healed.contains("buygreentea"), "{printed}");
+    assert!(healed.contains("p1|a|fromnode3|red") && healed.contains(r#"{"value":"fromnode1"}"#), "{printed}");
+
+    let mut answers = vec![];
+    for line in printed.lines().filter(|line| line.starts_with("  curl")) {
+        let output = Command::new("bash").args(["-c", line]).env("no_proxy", "localhost").output()?;
+        let answer: Value = serde_json::from_slice(&output.stdout).map_err(|error| format!("{line}: {error}"))?;
+        assert!(answer["success"] != false, "{line}: {answer}");
+        answers.push(answer);
+    }
+    let [posted, listed, _, range, _, index, _, _, salted, split, merged, _] = &answers[..] else {
+        return Err(printed.into());
+    };
+    assert!(posted["achieved"]["natural"].as_u64() >= Some(1), "{posted}");
+    assert_eq!(
+        json!([listed["data"][0]["value"], range["data"][0]["value"], index["keys"]]),
+        json!(["v1", "v2", ["p1"]])
+    );
+    assert_eq!([salted, split, merged].map(|done| done["fragments"].as_array().map(Vec::len)), [6, 7, 6].map(Some));
+
+    drop(running);
+    assert_eq!(fs::read_dir(directory.path())?.count(), 0, "all files are removed");
+    Ok(())
+}
+
+#[test]
+fn each_configuration_shows_its_part() -> Outcome {
+    for (script, shown) in [
+        ("hash", r#""value":"v7""#),
+        ("range", r#""value":"rice"}],"next":null"#),
+        ("index", r#""keys":["p1","p3"]"#),
+        ("router", r#""value":"v1""#),
+        ("registry", "modulus 4, remainder 2"),
+        ("ring", "from node 1\n k2"),
+        ("star", "from node 2\n k3"),
+    ] {
+        let directory = tempfile::tempdir()?;
+        let (_running, printed) = start(script, directory.path())?;
+        assert!(printed.contains(shown), "{script}:\n{printed}");
+    }
+    Ok(())
+}

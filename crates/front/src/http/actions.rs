@@ -1,0 +1,214 @@
+//! `POST /cluster/actions/…`: the statements that split, merge, salt and move fragments, for those who speak no SQL.
+//!
+//! Invariant: the answer has the statement that was run, and the table's fragments afterwards, each with the number by which the next request names it.
+
+use super::built_in::{Caller, Parameters, missing, not_allowed, quoted};
+use super::query::Terms;
+use super::{ErrorAnswer, Failure, body};
+use atoll_model::{Catalog, Error, ErrorKind, Fragment, Result, Table, text};
+use axum::Json;
+use axum::extract::Request;
+use axum::http::{Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+use serde_json::value::RawValue;
+use utoipa::ToSchema;
+
+/// Makes a statement of a request's parameters.
+#[derive(Clone, Copy)]
+pub(super) struct Action(for<'a> fn(&'a Caller<'a>, &mut Parameters) -> Result<Order<'a>, Failure>);
+
+impl Action {
+    pub(super) fn named(name: &str) -> Option<Action> {
+        Some(Action(match name {
+            "check_hot_partitions" => check_hot_partitions,
+            "reset_metrics" => reset_metrics,
+            "mark_hot_key" => mark_hot_key,
+            "split_partition" => split_partition,
+            "merge_partitions" => merge_partitions,
+            "rebalance" => rebalance,
+            _ => return None,
+        }))
+    }
+}
+
+/// A statement, and the table that it is about if that is one.
+struct Order<'a> {
+    sql: String,
+    table: Option<&'a Table>,
+}
+
+/// An action that is done.
+#[derive(Serialize, ToSchema)]
+struct Done {
+    /// Always true here.
+    success: bool,
+    /// The SQL that was run.
+    statement: String,
+    /// Its rows.
+    #[schema(value_type = Vec<Object>)]
+    data: Box<RawValue>,
+    /// Of an action at one table: its fragments afterwards.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fragments: Option<Vec<Numbered>>,
+}
+
+/// A fragment.
+#[derive(Serialize, ToSchema)]
+struct Numbered {
+    /// Its place among those of its table, from 0. It changes when fragments before it are split or merged.
+    pid: usize,
+    /// Its name, which does in place of `pid`.
+    name: String,
+    /// The sites of its copies.
+    sites: Vec<String>,
+}
+
+/// Answers a request for one.
+pub(super) async fn call(caller: &Caller<'_>, action: Action, request: Request) -> Result<Response, Failure> {
+    if request.method() != Method::POST {
+        return Ok(not_allowed(request.method(), request.uri(), "POST"));
+    }
+    let mut parameters = Parameters::of(request.uri())?;
+    body::none(request).await?;
+    let Order { sql, table } = action.0(caller, &mut parameters)?;
+    parameters.end()?;
+    let answer = caller.ask(sql.clone(), vec![], Terms::default()).await?;
+    let catalog = caller.database.catalog();
+    let fragments = table.and_then(|table| catalog.tables.get(&table.id)).map(|table| numbered(&catalog, table));
+    Ok(Json(Done { success: true, statement: sql, data: answer.data, fragments }).into_response())
+}
+
+/// Splits the fragments that take most of their table's load: `SPLIT HOT FRAGMENTS`.
+#[utoipa::path(
+    post,
+    path = "/cluster/actions/check_hot_partitions",
+    params(("table" = Option<String>, Query, description = "All, if nothing is said")),
+    responses((status = 200, description = "`data` has what was done", body = Done), (status = "default", description = "It is refused", body = ErrorAnswer)),
+    security((), ("basic" = []), ("bearer" = [])),
+)]
+fn check_hot_partitions<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<Order<'a>, Failure> {
+    let table = parameters.optional::<String>("table")?.map(|name| caller.table(Some(&name))).transpose()?;
+    let of = table.map(|table| format!(" OF {}", quoted(&table.name))).unwrap_or_default();
+    Ok(Order { sql: format!("SPLIT HOT FRAGMENTS{of}"), table })
+}
+
+/// Has the counts of operations and of hot keys begin anew: `RESET FRAGMENT STATISTICS`.
+#[utoipa::path(
+    post,
+    path = "/cluster/actions/reset_metrics",
+    responses((status = 200, description = "It is done", body = Done), (status = "default", description = "It is refused", body = ErrorAnswer)),
+    security((), ("basic" = []), ("bearer" = [])),
+)]
+fn reset_metrics<'a>(_: &'a Caller<'a>, _: &mut Parameters) -> Result<Order<'a>, Failure> {
+    Ok(Order { sql: "RESET FRAGMENT STATISTICS".to_owned(), table: None })
+}
+
+/// Spreads the rows of one partition key over several fragments: `ALTER TABLE … SALT KEY`.
+#[utoipa::path(
+    post,
+    path = "/cluster/actions/mark_hot_key",
+    params(
+        ("table" = Option<String>, Query, description = "`records`, if nothing is said"),
+        ("key" = Vec<String>, Query, description = "Once for each column by which the table is fragmented"),
+        ("buckets" = u32, Query),
+    ),
+    responses((status = 200, description = "It is done", body = Done), (status = "default", description = "It is refused", body = ErrorAnswer)),
+    security((), ("basic" = []), ("bearer" = [])),
+)]
+fn mark_hot_key<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<Order<'a>, Failure> {
+    let table = table(caller, parameters)?;
+    let key = tuple(parameters.all("key"))?.ok_or_else(|| missing("key"))?;
+    let buckets: u32 = parameters.required("buckets")?;
+    Ok(Order {
+        sql: format!("ALTER TABLE {} SALT KEY {key} INTO {buckets} BUCKETS", quoted(&table.name)),
+        table: Some(table),
+    })
+}
+
+/// Makes two fragments of one: `SPLIT FRAGMENT`.
+#[utoipa::path(
+    post,
+    path = "/cluster/actions/split_partition",
+    params(
+        ("table" = Option<String>, Query, description = "`records`, if nothing is said"),
+        ("pid" = String, Query, description = "The fragment's place in its table, from 0, or its name"),
+        ("split_key" = Option<Vec<String>>, Query, description = "Of a range: where its upper part begins"),
+    ),
+    responses((status = 200, description = "It is done", body = Done), (status = "default", description = "It is refused", body = ErrorAnswer)),
+    security((), ("basic" = []), ("bearer" = [])),
+)]
+fn split_partition<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<Order<'a>, Failure> {
+    let table = table(caller, parameters)?;
+    let fragment = fragment(table, parameters.required("pid")?)?;
+    let at = tuple(parameters.all("split_key"))?.map(|key| format!(" AT {key}")).unwrap_or_default();
+    Ok(Order { sql: format!("SPLIT FRAGMENT {fragment} OF {}{at}", quoted(&table.name)), table: Some(table) })
+}
+
+/// Makes one fragment of two: `MERGE FRAGMENTS`.
+#[utoipa::path(
+    post,
+    path = "/cluster/actions/merge_partitions",
+    params(
+        ("table" = Option<String>, Query, description = "`records`, if nothing is said"),
+        ("pid1" = String, Query, description = "A fragment's place in its table, from 0, or its name"),
+        ("pid2" = String, Query, description = "That of the other"),
+    ),
+    responses((status = 200, description = "It is done", body = Done), (status = "default", description = "It is refused", body = ErrorAnswer)),
+    security((), ("basic" = []), ("bearer" = [])),
+)]
+fn merge_partitions<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<Order<'a>, Failure> {
+    let table = table(caller, parameters)?;
+    let (one, other) = (fragment(table, parameters.required("pid1")?)?, fragment(table, parameters.required("pid2")?)?);
+    Ok(Order { sql: format!("MERGE FRAGMENTS {one}, {other} OF {}", quoted(&table.name)), table: Some(table) })
+}
+
+/// Moves fragments until all nodes have about as much: `REBALANCE`.
+#[utoipa::path(
+    post,
+    path = "/cluster/actions/rebalance",
+    params(("wait" = Option<bool>, Query, description = "False: the answer comes when the moves have begun")),
+    responses((status = 200, description = "It is done", body = Done), (status = "default", description = "It is refused", body = ErrorAnswer)),
+    security((), ("basic" = []), ("bearer" = [])),
+)]
+fn rebalance<'a>(_: &'a Caller<'a>, parameters: &mut Parameters) -> Result<Order<'a>, Failure> {
+    let waits = parameters.optional("wait")?.unwrap_or(true);
+    Ok(Order { sql: if waits { "REBALANCE" } else { "REBALANCE WITH (wait = false)" }.to_owned(), table: None })
+}
+
+fn table<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<&'a Table, Failure> {
+    caller.table(parameters.optional::<String>("table")?.as_deref())
+}
+
+/// The fragment of a number or name, as SQL names it.
+fn fragment(table: &Table, pid: String) -> Result<String, Failure> {
+    let fragments = in_order(table);
+    let found = match pid.parse::<usize>() {
+        Ok(at) => fragments.get(at),
+        Err(_) => fragments.iter().find(|fragment| fragment.name == pid),
+    };
+    found.map(|fragment| quoted(&fragment.name)).ok_or_else(|| {
+        let error = Error::new(ErrorKind::UndefinedObject, format!("table \"{}\" has no fragment {pid}", table.name));
+        Failure::with_status(StatusCode::NOT_FOUND, error.hint(format!("It has {}, numbered from 0.", fragments.len())))
+    })
+}
+
+/// Values as a statement has them; `None`: there are none.
+fn tuple(values: Vec<String>) -> Result<Option<String>> {
+    let literal = |value: &String| Ok(format!("'{}'", text::check_text(value)?.replace('\'', "''")));
+    let literals = values.iter().map(literal).collect::<Result<Vec<_>>>()?;
+    Ok((!literals.is_empty()).then(|| format!("({})", literals.join(", "))))
+}
+
+fn numbered(catalog: &Catalog, table: &Table) -> Vec<Numbered> {
+    let one = |(pid, fragment): (usize, &Fragment)| {
+        let sites = fragment.replicas.iter().map(|site| catalog.site_name(*site)).collect();
+        Numbered { pid, name: fragment.name.clone(), sites }
+    };
+    in_order(table).into_iter().enumerate().map(one).collect()
+}
+
+/// A table's fragments in an order in which the two parts of one that is split take its place.
+fn in_order(table: &Table) -> Vec<&Fragment> {
+    table.fragments.iter().collect()
+}
