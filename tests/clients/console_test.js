@@ -15,7 +15,7 @@ const [address, port, victim, pid] = process.argv.slice(2);
 const base = `http://${address}`;
 const HOSTILE = `<img src=x onerror="hit()">'; --`;
 const hostileName = `"${HOSTILE.replaceAll('"', '""')}"`;
-const SCREENS = ['Now', 'Map', 'Query', 'Activity', 'Streams', 'API', 'Cluster'];
+const SCREENS = ['Now', 'Map', 'Query', 'Activity', 'Load', 'Copies', 'Streams', 'API', 'Cluster'];
 
 let page;
 const sessions = [];
@@ -139,6 +139,40 @@ async function activity(sql) {
   await page.getByText('Add an index').waitFor({ state: 'detached' });
 }
 
+async function load(sql) {
+  await sql.query('CREATE TABLE likes (post text, who int, PRIMARY KEY (post, who)) PARTITION BY HASH (post) WITH (fragments = 1)');
+  for (let who = 0; who < 200; who++) await sql.query('INSERT INTO likes VALUES ($1, $2)', [who % 4 ? HOSTILE : `post ${who}`, who]);
+  const [now, before] = [panel('Load now'), panel('Load before')];
+  const act = async (button, within = now) => {
+    await click(button, within);
+    await confirm();
+  };
+  await open('Load');
+  await now.getByRole('combobox').selectOption('likes');
+  await act('Salt', now.locator('.row', { hasText: HOSTILE }));
+  await sees('BUCKET 3 OF 4', now);
+  await sees(HOSTILE, before.locator('table'));
+  await picture('load');
+  await act('Unsalt');
+  await now.getByText('BUCKET 3 OF 4').waitFor({ state: 'detached' });
+  await act('Split');
+  await sees('modulus 2, remainder 1', now);
+  await sees('modulus 1, remainder 0', before);
+  await act('Merge');
+  await sees('modulus 1, remainder 0', now);
+  await act('Reset counters');
+  await sees('RESET FRAGMENT STATISTICS', before);
+  await sql.query('DROP TABLE likes');
+}
+
+async function copies(sql) {
+  await open('Copies');
+  await sees('No table has');
+  await sql.query("CREATE TABLE carts (id int PRIMARY KEY) WITH (fragments = 1, replicas = 3, replication = 'leaderless')");
+  await sees('3 copies have all that was written');
+  await sees('No write was discarded', panel('Lost updates'));
+}
+
 async function streams(sql) {
   await sql.query("INSERT INTO events VALUES ('1'), ($1)", [HOSTILE]);
   await open('Streams');
@@ -220,6 +254,8 @@ async function lostNode() {
   await picture('now');
   await open('Map');
   await sees('south (down)');
+  await open('Copies');
+  await sees('1 copy cannot be reached');
 }
 
 async function logIn() {
@@ -251,7 +287,7 @@ async function main() {
     const wrong = [];
     page.on('pageerror', (error) => wrong.push(error.stack));
     page.on('request', (request) => new URL(request.url()).origin === base || wrong.push(request.url()));
-    const steps = [firstView, () => map(sites), () => query(sites), activity, streams, api, narrowAndDark, () => foreignPage(browser, sql), lostNode, logIn];
+    const steps = [firstView, () => map(sites), () => query(sites), activity, load, copies, streams, api, narrowAndDark, () => foreignPage(browser, sql), lostNode, logIn];
     for (const step of steps) {
       await step(sql).catch(async (error) => assert.fail(`${error.stack}\n${wrong}\n${await page.locator('body').innerText()}`));
     }

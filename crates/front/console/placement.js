@@ -34,5 +34,5 @@ export function without(isGone, sites, copies, members) {
   const fragments = (some) => `${counted(new Set(some.map((copy) => copy.fragment_id)).size, 'fragment')} of ${listed([...new Set(some.map((copy) => copy.table_name))])}`;
   if (lost.length) return { isHarmful: true, words: `Without it, ${fragments(lost)} cannot be read or written: no other copy answers.` };
   if (!there.length) return { words: quorum.trim() || 'No rows lie there.' };
-  return { words: `${quorum}All rows can be read without it: ${fragments(there)} can be had elsewhere. Writes to them go on where the table says on_replica_down = 'catch_up'.` };
+  return { words: `${quorum}All rows can be read without it: ${fragments(there)} can be had elsewhere. Writes to them go on where the table is leaderless or says on_replica_down = 'catch_up'.` };
 }
