@@ -5,7 +5,8 @@
 use super::built_in::{Caller, Parameters, missing, not_allowed, quoted};
 use super::query::Terms;
 use super::{ErrorAnswer, Failure, body};
-use atoll_model::{Catalog, Error, ErrorKind, Fragment, Result, Table, text};
+use atoll_model::FragmentBounds::{self, Hash, Range};
+use atoll_model::{Catalog, Error, ErrorKind, Fragment, Result, Table, compare_bounds, text};
 use axum::Json;
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
@@ -208,7 +209,19 @@ fn numbered(catalog: &Catalog, table: &Table) -> Vec<Numbered> {
     in_order(table).into_iter().enumerate().map(one).collect()
 }
 
-/// A table's fragments in an order in which the two parts of one that is split take its place.
+/// A table's fragments in an order in which the two parts of one that is split take its place. Lists, the default and buckets follow as they were made.
 fn in_order(table: &Table) -> Vec<&Fragment> {
-    table.fragments.iter().collect()
+    // Each split tells rows apart by one more binary digit of the hash, from the lowest up.
+    let place = |modulus: u32, remainder: u32| {
+        let odd = modulus >> modulus.trailing_zeros();
+        (remainder % odd, (remainder / odd).reverse_bits())
+    };
+    let is_last = |bounds: &FragmentBounds| !matches!(bounds, Range { .. } | Hash { .. });
+    let mut fragments: Vec<&Fragment> = table.fragments.iter().collect();
+    fragments.sort_by(|a, b| match (&a.bounds, &b.bounds) {
+        (Range { from: a, .. }, Range { from: b, .. }) => compare_bounds(a, b),
+        (Hash { modulus: m, remainder: r }, Hash { modulus: n, remainder: s }) => place(*m, *r).cmp(&place(*n, *s)),
+        (a, b) => is_last(a).cmp(&is_last(b)),
+    });
+    fragments
 }
