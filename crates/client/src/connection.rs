@@ -120,19 +120,18 @@ impl Connection {
         };
         let after = self.client.simple_query("SHOW atoll.session_clock; SHOW atoll.last_write");
         // Requests are sent in the order in which they are first polled.
-        let (before, result, after) = futures::join!(before, itself, after);
-        let (result, left): (Result<_, Error>, Option<[String; 2]>) = match (before, after) {
-            (Ok(()), Ok(after)) => (result, values(after).try_into().ok()),
-            (Ok(()), Err(_)) if result.is_err() => (result, None),
+        let (before, result, after): (_, Result<_, Error>, _) = futures::join!(before, itself, after);
+        let left: Option<[String; 2]> = match (before, after) {
+            (Ok(()), Ok(after)) => values(after).try_into().ok(),
+            // A write without a request id is to a table of which the clock says nothing.
+            (Ok(()), Err(_)) if result.is_err() || !settings.read_only && settings.request_id.is_none() => None,
             // It has run without its settings, or the next statement would run without its clock.
             (Err(error), _) | (_, Err(error)) => {
                 let error = Error::from(error);
-                // After a loss the caller knows that it may have run.
-                let has_written = result.is_ok() && !settings.read_only && !error.is_loss();
-                return Attempt {
-                    result: Err(if has_written { Error::Unknown(error.into()) } else { error }),
-                    left: None,
-                };
+                let may_have_written = !settings.read_only && result.as_ref().err().is_none_or(Error::leaves_doubt);
+                // After a loss the caller knows that, and may try again.
+                let error = if may_have_written && !error.is_loss() { Error::Unknown(error.into()) } else { error };
+                return Attempt { result: Err(error), left: None };
             }
         };
         if result.as_ref().is_err_and(|error| !error.may_pass() && !error.is_done_before()) {
