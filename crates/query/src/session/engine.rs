@@ -150,6 +150,7 @@ impl Shared {
             listed,
             notices,
             used: Arc::default(),
+            forwarded: Default::default(),
         })
     }
 

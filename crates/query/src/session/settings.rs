@@ -3,6 +3,7 @@
 //! Invariant: a setting that would change answers is honoured or refused; those that tools send by habit and that change nothing
 //! here (`extra_float_digits`, `client_min_messages` …) are kept and shown. Names with a dot are the user's own, as in PostgreSQL.
 
+use super::forwarding::Forwarding;
 use super::leaderless::{ClockChange, LAST_WRITE, SESSION_CLOCK};
 use crate::privileges::Identity;
 use atoll_model::text::{DateStyle, parse_bool};
@@ -33,9 +34,10 @@ const REPORTED: [&str; 13] = [
 ];
 
 /// (name, default): what may be set and changes nothing, or is looked at by this module.
-const KNOWN: [(&str, &str); 66] = [
+const KNOWN: [(&str, &str); 67] = [
     ("application_name", ""),
     ("atoll.cache_ttl", "tables"),
+    ("atoll.forwarding", "on"),
     (LAST_WRITE, ""),
     ("atoll.read_consistency", "cluster"),
     ("atoll.report_writes", "off"),
@@ -154,6 +156,7 @@ struct Effective {
     read_only: bool,
     synchronous_commit: bool,
     read_consistency: ReadConsistency,
+    forwarding: Forwarding,
     cache_ttl: Option<Duration>,
     small_plans: bool,
     has_request_id: bool,
@@ -176,6 +179,7 @@ impl Effective {
             },
             has_request_id: !values["atoll.request_id"].is_empty(),
             reports_writes: values["atoll.report_writes"] == "on",
+            forwarding: Forwarding::named(&values["atoll.forwarding"]),
             small_plans: values["atoll.small_plans"] == "on",
             cache_ttl: duration(&values["atoll.cache_ttl"]),
         }
@@ -388,6 +392,7 @@ impl Settings {
             "atoll.cache_ttl" if lower == "tables" => Ok(lower),
             "atoll.request_id" if value.len() > 255 => Err(invalid().detail("A request id has at most 255 bytes.")),
             "atoll.report_writes" => Ok(if parse_bool(value).map_err(|_| invalid())? { "on" } else { "off" }.into()),
+            "atoll.forwarding" => only(&["on", "notice", "off"]).map(|_| lower.clone()),
             "atoll.small_plans" => only(&["on", "off"]).map(|_| lower.clone()),
             "atoll.read_consistency" => only(&["site", "cluster", "follower"]).map(|_| lower.clone()),
             "default_transaction_isolation" | "transaction_isolation" => {
@@ -497,6 +502,11 @@ impl Settings {
     /// What reads over several sites promise in new transactions.
     pub(crate) fn read_consistency(&self) -> ReadConsistency {
         self.effective.read_consistency
+    }
+
+    /// What becomes of statements about rows of other nodes.
+    pub(super) fn forwarding(&self) -> Forwarding {
+        self.effective.forwarding
     }
 
     /// For how long answers are kept; zero: none are given or kept; `None`: as the tables say.

@@ -10,6 +10,7 @@ mod fragments;
 mod groups;
 mod information;
 mod leaderless;
+mod maps;
 mod moves;
 mod nodes;
 mod relations;
