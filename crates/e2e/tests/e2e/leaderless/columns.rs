@@ -64,7 +64,7 @@ fn a_set_is_a_sorted_array() {
 }
 
 #[test]
-fn versions_and_siblings_are_hidden() {
+fn siblings_come_of_conflicts_alone() {
     let mut alone = Alone::start();
     alone.run(&format!("CREATE TABLE documents (id int PRIMARY KEY, body text) WITH ({THREE}, conflict = 'vector')"));
     alone.run("INSERT INTO documents VALUES (1, 'draft')");
@@ -73,17 +73,13 @@ fn versions_and_siblings_are_hidden() {
         alone.run(&format!("UPDATE documents SET body = 'v{round}'"));
     }
     alone.settle("documents");
-    assert_eq!(alone.rows("SELECT atoll_siblings, * FROM documents"), ["-,1,v9"]);
-    assert_eq!(alone.client.copy_out("COPY documents TO STDOUT").expect("it is copied"), b"1\tv9\n");
-    let columns = "SELECT column_name FROM information_schema.columns WHERE table_name = 'documents'";
-    assert_eq!(alone.rows(&format!("{columns} ORDER BY ordinal_position")), ["id", "body"]);
-    alone.run("CREATE TABLE alike (LIKE documents); INSERT INTO alike SELECT * FROM documents");
-    assert_eq!(alone.rows("SELECT * FROM alike"), ["1,v9"]);
-    for sql in [
-        "UPDATE documents SET atoll_siblings = '[]'",
-        "INSERT INTO documents (id, atoll_siblings) VALUES (2, '[]')",
-        "ALTER TABLE documents DROP COLUMN atoll_siblings",
-    ] {
-        assert!(!alone.refused(sql).starts_with("XX"), "{sql}");
+    assert_eq!(alone.rows("SELECT * FROM documents"), ["1,v9,-"]);
+    // A dump can be loaded, and nobody makes siblings up.
+    alone.run(r#"INSERT INTO documents VALUES (2, 'loaded', '[{"id": 2}]')"#);
+    alone.run(r#"UPDATE documents SET atoll_siblings = '[{"id": 1}]' WHERE id = 1"#);
+    assert_eq!(alone.rows("SELECT * FROM documents ORDER BY id"), ["1,v9,-", "2,loaded,-"]);
+    for change in ["DROP COLUMN atoll_siblings", "RENAME atoll_siblings TO others", "ALTER atoll_siblings SET NOT NULL"] {
+        let sqlstate = alone.refused(&format!("ALTER TABLE documents {change}"));
+        assert!(matches!(&*sqlstate, "0A000" | "23502"), "{change}: {sqlstate}");
     }
 }

@@ -122,7 +122,7 @@ pub fn story(bed: &Bed, cue: &Cue, Rule(table, outcomes): &Rule) {
         }
     }
     lost.sort();
-    bed.ends_with(table, &format!("SELECT * FROM {table} ORDER BY id"), &shown);
+    bed.ends_with(table, &format!("SELECT id, a, b FROM {table} ORDER BY id"), &shown);
     let losses = format!("FROM atoll.lost_updates WHERE table_name = '{table}'");
     let listed = format!(
         "SELECT key ->> 'id', site, operation, lost ->> 'a', lost ->> 'b', kept ->> 'a', kept ->> 'b' {losses} ORDER BY 1, 2, 3"
