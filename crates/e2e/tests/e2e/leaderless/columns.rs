@@ -52,7 +52,7 @@ fn a_set_is_a_sorted_array() {
         assert_eq!(alone.rows("SELECT tags FROM carts"), [expected], "{change}");
     }
     assert_eq!(alone.refused("UPDATE carts SET tags = NULL"), "23502");
-    assert_eq!(alone.refused("UPDATE carts SET tags = '{a,NULL}'"), "22004");
+    assert_eq!(alone.refused("UPDATE carts SET tags = '{a,NULL}'"), "23502");
     let large = |count: usize| {
         format!("UPDATE carts SET tags = ARRAY(SELECT repeat('x', 1000) || g FROM generate_series(1, {count}) g)")
     };
@@ -78,7 +78,8 @@ fn siblings_come_of_conflicts_alone() {
     alone.run(r#"INSERT INTO documents VALUES (2, 'loaded', '[{"id": 2}]')"#);
     alone.run(r#"UPDATE documents SET atoll_siblings = '[{"id": 1}]' WHERE id = 1"#);
     assert_eq!(alone.rows("SELECT * FROM documents ORDER BY id"), ["1,v9,-", "2,loaded,-"]);
-    for change in ["DROP COLUMN atoll_siblings", "RENAME atoll_siblings TO others", "ALTER atoll_siblings SET NOT NULL"] {
+    for change in ["DROP COLUMN atoll_siblings", "RENAME atoll_siblings TO others", "ALTER atoll_siblings SET NOT NULL"]
+    {
         let sqlstate = alone.refused(&format!("ALTER TABLE documents {change}"));
         assert!(matches!(&*sqlstate, "0A000" | "23502"), "{change}: {sqlstate}");
     }

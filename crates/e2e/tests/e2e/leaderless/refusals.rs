@@ -31,7 +31,7 @@ fn what_copies_could_not_keep_by_themselves() {
         "CREATE TABLE t (id int PRIMARY KEY, a int, b int, n counter, tags text_set) PARTITION BY HASH (id) \
          WITH ({THREE}, fragments = 2, replicas = 3, conflict = 'crdt')"
     ));
-    alone.run("INSERT INTO t (id, a, b) VALUES (1, 1, 2)");
+    alone.run("INSERT INTO t (id, a, b) VALUES (1, 1, 2); INSERT INTO plain VALUES (1, 1)");
     let create = |columns: &str| format!("CREATE TABLE x ({columns}) WITH ({THREE}, conflict = 'crdt')");
     let hashed = |columns: &str| {
         format!("CREATE TABLE x ({columns}) PARTITION BY HASH (a) WITH ({THREE}, fragments = 2, replicas = 3)")
@@ -52,6 +52,7 @@ fn what_copies_could_not_keep_by_themselves() {
         (create("id int PRIMARY KEY, n counter CHECK (n >= 0)"), "check"),
         ("ALTER TABLE t ADD CHECK (n >= 0)".into(), "check"),
         ("ALTER TABLE t ADD CHECK (cardinality(tags) < 3)".into(), "check"),
+        ("CREATE INDEX ON t (tags)".into(), "set"),
         (hashed("id int PRIMARY KEY, a int"), "key"),
         (derived("colocate_with = 't'"), "colocate_with"),
         (derived("colocate_with = 'plain', replication = 'leaderless'"), "colocate_with"),

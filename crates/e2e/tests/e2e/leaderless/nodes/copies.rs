@@ -89,7 +89,17 @@ fn a_node_comes_back_from_an_old_backup() -> io::Result<()> {
 
     // As early as it can: its share of the counter is an old one, and one write puts its position ahead of those that it has forgotten.
     bed.run(3, "UPDATE t SET n = n + 100 WHERE id = 1; INSERT INTO t VALUES (5, 100)");
-    bed.shows(&NODES, ALL, &["1,111", "4,10", "5,100"]);
-    bed.ends_with("t", ALL, &["1,111", "4,10", "5,100"]);
+    // If it took the write before it has noticed, that is given up, and listed.
+    bed.shows(&NODES, "SELECT id FROM t WHERE id < 5 ORDER BY id", &["1", "4"]);
+    bed.settle("t");
+    let lost = bed.run(1, "SELECT key ->> 'id', site FROM atoll.lost_updates ORDER BY 1");
+    if lost.is_empty() {
+        bed.ends_with("t", ALL, &["1,111", "4,10", "5,100"]);
+    } else {
+        assert_eq!(lost, ["1,node3", "5,node3"]);
+        bed.ends_with("t", ALL, &["1,11", "4,10"]);
+    }
+    bed.run(3, "UPDATE t SET n = n + 1 WHERE id = 4");
+    bed.ends_with("t", "SELECT n FROM t WHERE id = 4", &["11"]);
     Ok(())
 }

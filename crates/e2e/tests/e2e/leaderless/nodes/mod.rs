@@ -188,9 +188,12 @@ impl Bed {
     #[track_caller]
     fn await_island(&self, id: usize) {
         let other = id % NODES.len() + 1;
-        until("an island", true, || {
-            let Ok(mut client) = self.connect(id) else { return false };
-            client.query(&format!("SELECT * FROM only_at_{other}")).is_err() && client.advice().contains("no majority")
+        until("what a node says instead of being an island", None, || {
+            let said = self.connect(id).and_then(|mut client| {
+                let outcome = client.query(&format!("SELECT * FROM only_at_{other}"));
+                if outcome.is_err() && client.advice().contains("no majority") { Ok(None) } else { outcome.map(Some) }
+            });
+            said.transpose().map(|said| format!("{said:?}"))
         });
         self.await_absence(id);
     }

@@ -66,6 +66,7 @@ pub fn sessions(bed: &Bed, cue: &Cue) {
             (3, with(&writer, READ)),
             (3, with(&reader, "SELECT * FROM notes WHERE id = 1")),
             (3, with(&writer, "DELETE FROM notes")),
+            (3, format!("BEGIN; {READ}; {}; {READ}", with(&writer, "COMMIT"))),
             (1, with(&islander, READ)),
             (1, both.clone()),
         ] {
