@@ -46,6 +46,34 @@ fn a_copy_moves_while_it_is_written() {
 }
 
 #[test]
+fn fragments_are_split_and_merged_while_they_are_written() {
+    let bed = Bed::of(Cluster::start(NODES.len()));
+    let options = "fragments = 2, replicas = 2, replication = 'leaderless', conflict = 'crdt'";
+    bed.run(1, &format!("CREATE TABLE sums (id int PRIMARY KEY, n counter, note text) WITH ({options})"));
+    bed.run(1, "CREATE INDEX ON sums (note)");
+    bed.run(2, "INSERT INTO sums SELECT g, 0, 'note ' || g FROM generate_series(0, 1999) g");
+    bed.run(3, "UPDATE sums SET n = n + 5 WHERE id >= 1000; DELETE FROM sums WHERE id >= 1500");
+    bed.settle("sums");
+
+    let mut adders = NODES.map(Adder::new);
+    let workers = adders.iter_mut().map(|adder| adder as &mut dyn Worker).collect();
+    let mut wrong = Load::during(workers, &|at| bed.connect(NODES[at]), |load| {
+        for sql in ["SPLIT FRAGMENT sums_0", "SPLIT FRAGMENT sums_1", "MERGE FRAGMENTS sums_0, sums_2"] {
+            bed.run(2, sql);
+            load.goes_on();
+        }
+    });
+    bed.settle("sums");
+    wrong.extend(Adder::audit(&bed, &adders));
+    assert_eq!(wrong, NOTHING);
+    bed.shows(&[1], "SELECT count(*) FROM atoll.fragments WHERE table_name = 'sums'", &["3"]);
+    // What was counted before goes on counting, and is taken away by a deletion.
+    bed.run(1, "UPDATE sums SET n = n + 1 WHERE id = 1000; DELETE FROM sums WHERE id = 1001; INSERT INTO sums VALUES (1001, 1)");
+    bed.ends_with("sums", "SELECT count(*), sum(n) FROM sums WHERE id >= 1000", &["500,2497"]);
+    bed.ends_with("sums", "SELECT id, n FROM sums WHERE note = 'note 1000'", &["1000,6"]);
+}
+
+#[test]
 fn a_node_is_lost_for_good() {
     // Without tables that only one node has, which would keep it from being removed.
     let bed = Bed(Cluster::start(NODES.len()).into());
