@@ -1,0 +1,56 @@
+//! What settings take, and what they show.
+
+use super::*;
+
+#[test]
+fn durations_have_postgresqls_units() {
+    assert_eq!(duration("1500"), Some(Duration::from_millis(1500)));
+    assert_eq!(duration("2min"), Some(Duration::from_secs(120)));
+    assert_eq!(duration("soon"), None);
+}
+
+#[test]
+fn what_would_change_answers_is_refused() {
+    let mut settings = Settings::new(Duration::from_secs(1), true);
+    assert!(settings.set("timezone", Some("Nix/Da")).is_err());
+    assert!(settings.set("datestyle", Some("Klingon")).is_err());
+    assert!(settings.set("no_such_thing", Some("1")).is_err());
+    assert!(settings.set("TIMEZONE", Some("utc")).is_ok());
+}
+
+#[test]
+fn local_settings_end_with_the_transaction() -> Result<()> {
+    let mut settings = Settings::new(Duration::from_secs(90), true);
+    settings.set("application_name", Some("a"))?;
+    settings.set_local("application_name", Some("b"))?;
+    settings.set_local("application_name", Some("c"))?;
+    settings.set_local("my.own", Some("1"))?;
+    assert_eq!((settings.get("application_name")?, settings.get("MY.OWN")?), ("c", "1"));
+    settings.end_local();
+    assert_eq!(settings.get("application_name")?, "a");
+    assert!(settings.get("my.own").is_err());
+    settings.set_local("application_name", Some("d"))?;
+    settings.set("application_name", Some("e"))?;
+    settings.end_local();
+    assert_eq!((settings.get("application_name")?, settings.get("lock_timeout")?), ("e", "90s"));
+    Ok(())
+}
+
+#[test]
+fn roles_are_set_apart() -> Result<()> {
+    let mut settings = Settings::new(Duration::from_secs(1), true);
+    settings.connected("ann", true);
+    assert!(settings.set("role", Some("bob")).is_err() && settings.set("session_authorization", Some("x")).is_err());
+    settings.set_role(Some("bob"), false, true);
+    settings.reset();
+    assert!(settings.set("is_superuser", None).is_err() && settings.set("session_authorization", None).is_ok());
+    assert_eq!((&*settings.identity().current_user, settings.get("is_superuser")?), ("bob", "off"));
+    settings.end_local();
+    assert_eq!((&*settings.identity().current_user, settings.get("is_superuser")?), ("ann", "on"));
+    let before = settings.clone();
+    settings.set_role(Some("bob"), false, false);
+    assert_eq!((&*settings.identity().current_user, &*settings.identity().session_user), ("bob", "ann"));
+    settings.restore(&before);
+    assert_eq!((&*settings.identity().current_user, settings.get("role")?), ("ann", "none"));
+    Ok(())
+}
