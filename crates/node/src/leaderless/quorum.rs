@@ -32,7 +32,7 @@ impl Replicator {
         self.layout.load().fragments.contains_key(&fragment)
     }
 
-    /// The copies of a fragment that can be used, as far as is known; those here alone, if there are such.
+    /// The copies of a fragment that can be used, as far as is known. If there are such here, the first of them alone: so this process has no conflicts with itself.
     pub(crate) fn usable(&self, fragment: &Fragment) -> Vec<SiteId> {
         let layout = self.layout.load();
         let is_usable = |site: &SiteId| {
@@ -40,7 +40,7 @@ impl Replicator {
         };
         let here =
             fragment.replicas.iter().copied().filter(|site| layout.has(*site) && layout.node_of(*site).is_none());
-        let here: Vec<SiteId> = here.filter(is_usable).collect();
+        let here: Vec<SiteId> = here.filter(is_usable).take(1).collect();
         if here.is_empty() { fragment.replicas.iter().copied().filter(is_usable).collect() } else { here }
     }
 

@@ -5,7 +5,9 @@
 use super::{Route, Txn};
 use crate::leaderless::{CopyId, Replicator};
 use atoll_model::leaderless::{Clock, REQUEST_CONSTRAINT};
-use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, FragmentId, Result, SiteId, Table, TableChange};
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, Fragment, FragmentId, Result, SiteId, Table, TableChange,
+};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::leaderless::{Achieved, SessionClock};
 use atoll_ports::site::{Isolation, RowChange};
@@ -283,6 +285,8 @@ impl Txn {
         if let Some(term) = self.node.term.as_ref().filter(|_| has_leaderless(next) && !has_leaderless(before)) {
             self.replicator()?.check_versions(term.others().into_iter().map(|who| who.node)).await?;
         }
+        let is_away =
+            |fragment: &Fragment| fragment.replicas.iter().all(|site| self.check_takes_part(before, *site).is_err());
         let changed =
             before.tables.iter().filter(|(id, table)| !next.tables.get(id).is_some_and(|t| Arc::ptr_eq(t, table)));
         for table in changed.map(|(_, table)| table).filter(|table| table.leaderless().is_some()) {
@@ -293,6 +297,8 @@ impl Txn {
                 | CatalogCommand::SetBehind { .. }
                 | CatalogCommand::Rejoin { .. }
                 | CatalogCommand::AlterTable { change: TableChange::SetLeaderless(_), .. } => {}
+                // Rows of it are lost, or as good as that. No node could be removed otherwise.
+                CatalogCommand::DropTable { .. } if table.fragments.iter().any(is_away) => {}
                 CatalogCommand::PromoteCopy { fragment, .. } => self.settle(table, Some(fragment)).await?,
                 _ => self.settle(table, None).await?,
             }
