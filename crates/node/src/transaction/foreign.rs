@@ -93,7 +93,8 @@ impl Txn {
             let together = definitions.lie_together(child, *at);
             for effect in &effects {
                 let Some(values) = lost_values(table, key, effect) else { continue };
-                let fragments = if together { effect.from..effect.from + 1 } else { 0..child.fragments.len() };
+                let beside = moved_to(table, child, effect).unwrap_or(effect.from);
+                let fragments = if together { beside..beside + 1 } else { 0..child.fragments.len() };
                 let children = Sought { child, columns: &key.columns, fragments, together };
                 let action = if effect.new.is_some() { key.on_update } else { key.on_delete };
                 if action == ReferentialAction::NoAction {
@@ -155,11 +156,7 @@ impl Txn {
         let Some(at) = table.position(parent_column) else { return Ok(()) };
         let mut moved = vec![];
         for effect in effects {
-            let (Some(new), Some(to)) = (&effect.new, effect.to) else { continue };
-            // With another value, the foreign key that comes with derivation decides.
-            if to == effect.from || !effect.old[at].matches(&new[at]) {
-                continue;
-            }
+            let Some(to) = moved_to(table, child, effect) else { continue };
             let fragments = effect.from..effect.from + 1;
             let children = Sought { child, columns: &[column], fragments, together: true };
             let value = std::slice::from_ref(&effect.old[at]);
@@ -233,6 +230,15 @@ impl Txn {
         let values: Vec<&Value> = values.iter().collect();
         Ok(self.locked_parent(table, order.index, &values, fragments.into_iter()).await?.is_some())
     }
+}
+
+/// The fragment to which a child's rows move along with their parent's row, if they do.
+fn moved_to(table: &Table, child: &Table, effect: &Effect) -> Option<usize> {
+    let Fragmentation::Derived { parent, parent_column, direct: false, .. } = child.fragmentation else { return None };
+    let at = table.position(parent_column).filter(|_| parent == table.id)?;
+    // With another value, the foreign key that comes with derivation decides.
+    let keeps_value = effect.old[at].matches(&effect.new.as_ref()?[at]);
+    effect.to.filter(|to| keeps_value && *to != effect.from)
 }
 
 /// The values by which children referred to a row and no longer can.

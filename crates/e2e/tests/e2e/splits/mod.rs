@@ -82,6 +82,14 @@ fn with_rows_that_lie_with_their_parents() {
 }
 
 #[test]
+fn a_foreign_key_finds_the_rows_that_have_moved_with_their_parent() {
+    let (_atoll, mut client) = with_sites(&["a", "b"]);
+    twins::create(&mut client, &by_range("a", "b"), "item");
+    run(&mut client, "UPDATE items SET k = 30 WHERE id = 6");
+    assert_eq!(rows(&mut client, "SELECT k FROM notes WHERE item = 6"), ["30"]);
+}
+
+#[test]
 fn at_replica_groups() {
     let (atoll, _) = with_sites(&["a", "b", "c"]);
     through(&atoll, &by_hash("sites = 'a, b, c', replicas = 3, replication = 'quorum'"), "k", &HASHED[..4]);
