@@ -8,6 +8,6 @@ CREATE TABLE notes (id int PRIMARY KEY, body text) WITH (fragments = 1, replicas
 -- The later write wins. This is the table of requests under /data and /cluster/actions that name none.
 CREATE TABLE records (partition_key text, clustering_key text, value text, color text, PRIMARY KEY (partition_key, clustering_key))
   PARTITION BY RANGE (partition_key) WITH (sites = 'main, node2, node3', replication = 'leaderless', conflict = 'lww');
-CREATE TABLE records_0 PARTITION OF records FOR VALUES FROM (MINVALUE) TO ('m');
-CREATE TABLE records_1 PARTITION OF records FOR VALUES FROM ('m') TO (MAXVALUE);
+CREATE TABLE records_0 PARTITION OF records FOR VALUES FROM (MINVALUE) TO ('m') WITH (sites = 'main, node2, node3');
+CREATE TABLE records_1 PARTITION OF records FOR VALUES FROM ('m') TO (MAXVALUE) WITH (sites = 'main, node2, node3');
 CREATE INDEX ON records (color);

@@ -24,6 +24,7 @@ mod implicit_blocks;
 mod isolation;
 mod kafka;
 mod layering;
+mod leaderless;
 mod leaderless_example;
 mod load;
 mod monitoring;

@@ -117,7 +117,7 @@ impl Binder<'_> {
             }
             AlterTableOperation::SetOptionsParens { options } => {
                 for option in options {
-                    bound.apply(change(set_option(option)?));
+                    bound.apply(change(set_option(option, self.catalog)?));
                 }
                 Ok(())
             }
@@ -389,10 +389,10 @@ fn first_words(text: &str) -> String {
 }
 
 /// What `SET (option = value)` changes.
-fn set_option(option: &SqlOption) -> Result<TableChange> {
+fn set_option(option: &SqlOption, catalog: &atoll_model::Catalog) -> Result<TableChange> {
     let refused = |name: &str| {
         Err(Error::unsupported(format!("ALTER TABLE … SET ({name} = …) is not supported"))
-            .hint("ALTER TABLE … SET takes the options on_replica_down, auto_split and cache_ttl."))
+            .hint("ALTER TABLE … SET takes the options on_replica_down, auto_split, cache_ttl, write_quorum, read_quorum, sloppy_quorum and topology."))
     };
     let SqlOption::KeyValue { key, value } = option else { return refused(&option.to_string()) };
     let name = fold(key);
@@ -406,6 +406,9 @@ fn set_option(option: &SqlOption) -> Result<TableChange> {
         "on_replica_down" => super::options::on_replica_down(&value).map(TableChange::SetOnReplicaDown),
         "auto_split" => super::options::truth(&name, &value).map(TableChange::SetAutoSplit),
         "cache_ttl" => super::options::period(&name, &value).map(TableChange::SetCacheTtl),
+        name if super::leaderless::OPTIONS.contains(&name) => {
+            super::leaderless::change(name, &value, catalog).map(TableChange::SetLeaderless)
+        }
         _ => refused(&name),
     }
 }

@@ -143,6 +143,7 @@ fn may_apply(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Result<
                 | TableChange::SetOnReplicaDown(_)
                 | TableChange::SetAutoSplit(_)
                 | TableChange::SetCacheTtl(_)
+                | TableChange::SetLeaderless(_)
                 | TableChange::AddCheck { .. }
                 | TableChange::DropConstraint { .. } => Ok(()),
             }

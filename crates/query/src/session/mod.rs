@@ -23,6 +23,7 @@ mod engine;
 mod events;
 mod forwarding;
 mod history;
+mod leaderless;
 mod listed;
 mod locate;
 pub(crate) mod locking;
@@ -99,6 +100,7 @@ pub(crate) struct SqlSession {
     canceller: Arc<Canceller>,
     listed: activity::Listed,
     notices: Vec<Notice>,
+    clock: Arc<atoll_ports::leaderless::SessionClock>,
     used: tallies::Used,
     forwarded: forwarding::Forwarded,
 }
@@ -123,7 +125,11 @@ impl SqlSession {
     fn transaction(&mut self) -> Result<Arc<dyn Transaction>> {
         let options = self.block_options.unwrap_or_else(|| self.options());
         let cluster = self.engine.cluster.clone();
-        self.current.get_or_begin(|| cluster.begin(options)).cloned().inspect(|txn| self.listed.is_in(txn.id()))
+        self.take_over_clock();
+        let txn = self.current.get_or_begin(|| cluster.begin(options))?;
+        txn.belongs_to(&self.clock, self.settings.request_id());
+        self.listed.is_in(txn.id());
+        Ok(txn.clone())
     }
 
     /// The same, for a statement; `reads_once`: it is the only one in it, and reads.
@@ -147,6 +153,7 @@ impl SqlSession {
     fn context(&self, txn: &Arc<dyn Transaction>, bound: &Bound, params: Vec<Value>) -> Result<StatementContext> {
         let catalog = txn.catalog();
         let access = access::Access {
+            clock: self.clock.clone(),
             who: self.identity().clone(),
             process_id: self.process_id,
             began: self.current.began(),
@@ -364,7 +371,11 @@ impl SqlSession {
             return Box::pin(self.engine.outside.send(outgoing?)).await.map(|()| true);
         }
         let has_events = self.current.txn().is_some_and(|txn| txn.has_events());
+        let reports = self.settings.reports_writes() && self.current.txn().is_some_and(|txn| txn.has_writes());
         let committed = self.current.commit().await;
+        if reports && matches!(committed, Ok(true)) {
+            self.report_write();
+        }
         if has_events && matches!(committed, Ok(true)) {
             self.engine.jobs.wake();
         }
@@ -572,11 +583,12 @@ impl Session for SqlSession {
     }
 
     fn setting(&self, name: &str) -> Option<String> {
-        self.settings.get(name).ok().map(str::to_owned)
+        let told = leaderless::shown(name, &self.clock, &*self.engine.cluster);
+        told.or_else(|| self.settings.get(name).ok().map(str::to_owned))
     }
 
     fn set_setting(&mut self, name: &str, value: &str) -> Result<()> {
-        self.set_one(name, Some(value), false)
+        self.set_one(name, Some(value), false).map(|()| self.take_over_clock())
     }
 
     fn reported_settings(&self) -> Vec<(String, String)> {

@@ -13,7 +13,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// Bytes of fragment and index in front of a stored key; locks are taken on what follows.
-const PREFIX: usize = 6;
+pub(super) const PREFIX: usize = 6;
 
 /// New keys in one call from which they are looked up with one scan rather than one by one.
 const MANY: usize = 32;
@@ -264,6 +264,9 @@ impl TableCodec {
         for stored in txn.newest_view(space).scan(bounds.0, bounds.1, false) {
             let (key, stored) = stored?;
             let row = self.decode(stored.payload())?;
+            if self.table.leaderless().is_some() {
+                self.check_mergeable(&row)?;
+            }
             let entry = self.entry(index, fragment, &row, &key)?;
             if entry.exclusive && txn.wrote(space, &entry.key)? {
                 let columns =

@@ -178,6 +178,21 @@ fn heirs_that_somebody_else_has_written_do_not_serve() {
 }
 
 #[test]
+fn a_split_is_given_up_when_only_its_heir_needs_a_site_that_is_down() -> std::io::Result<()> {
+    let ((atoll, mut client), mut host) = (with_sites(&["a"]), Host::postgresql());
+    let member = host.member();
+    run(&mut client, &host.create_site("p", &member));
+    twins::create(&mut client, &by_hash("sites = 'a, p'"), "k");
+    let of_a = rows(&mut client, "SELECT min(k) FROM items WHERE atoll.locate('items', id::text) = 'items_0'").concat();
+    let mut killed = Ok(());
+    let ended = held_split(connect(&atoll), connect(&atoll), |_| killed = host.kill());
+    assert_eq!(ended.as_deref(), Some("08006"));
+    assert_eq!(rows(&mut client, "SELECT state FROM atoll.moves"), ["failed"]);
+    run(&mut client, &format!("UPDATE items SET n = 1 WHERE k = {of_a}"));
+    killed
+}
+
+#[test]
 fn over_three_nodes_of_which_the_leading_one_is_killed() -> std::io::Result<()> {
     let mut cluster = Cluster::start(3);
     let lead = cluster.coordinator()?;

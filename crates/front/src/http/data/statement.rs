@@ -77,10 +77,9 @@ impl<'a> Statement<'a> {
     /// # Errors
     /// 42703
     pub(super) fn column(&self, name: &str) -> Result<&'a Column> {
-        let visible = || self.table.columns.iter().filter(|column| !column.hidden);
-        let named = |name: &str| visible().find(|column| column.name == name);
+        let named = |name: &str| self.table.columns.iter().find(|column| column.name == name);
         named(name).or_else(|| named(&snake_case(name))).ok_or_else(|| {
-            let names: Vec<&str> = visible().map(|column| column.name.as_str()).collect();
+            let names: Vec<&str> = self.table.columns.iter().map(|column| column.name.as_str()).collect();
             Error::new(ErrorKind::UndefinedColumn, format!("table \"{}\" has no column \"{name}\"", self.table.name))
                 .hint(format!("Columns: {}.", names.join(", ")))
         })
@@ -93,11 +92,6 @@ impl<'a> Statement<'a> {
 
     pub(super) fn key_names(&self) -> String {
         self.key.iter().map(|column| quoted(&column.name)).collect::<Vec<_>>().join(", ")
-    }
-
-    /// All columns. The hidden one of a table with a key has a row's siblings, which its readers have to know of.
-    pub(super) fn column_names(&self) -> String {
-        self.table.columns.iter().map(|column| quoted(&column.name)).collect::<Vec<_>>().join(", ")
     }
 
     /// The WHERE clause, if there is any, with a space before it.

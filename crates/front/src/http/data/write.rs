@@ -8,7 +8,7 @@ use crate::http::carried::{Achieved, Carried};
 use crate::http::json::Given;
 use crate::http::query::Terms;
 use crate::http::{ErrorAnswer, Failure, body, once};
-use atoll_model::{Column, Error, ErrorKind, Privileges, Replication, Result, Returns, Securable, Table, Zone};
+use atoll_model::{Column, Error, ErrorKind, Privileges, Result, Returns, Securable, Table, Zone};
 use axum::Json;
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode};
@@ -50,7 +50,7 @@ struct Written {
 /// 22023 for what is none; 0A000 where the table keeps none.
 pub(super) fn request_id<'a>(table: &Table, headers: &'a HeaderMap) -> Result<Option<&'a str>> {
     let Some(key) = headers.get(once::HEADER) else { return Ok(None) };
-    if matches!(table.replication, Replication::All | Replication::Quorum) {
+    if table.leaderless().is_none() {
         let message = format!("table \"{}\" is not leaderless, and knows no Idempotency-Key", table.name);
         return Err(
             Error::unsupported(message).hint("Leave the header out, or write through an endpoint, which takes it.")

@@ -20,6 +20,7 @@ impl Catalog {
             TableChange::Rename(to) => self.rename_table(&mut table, to)?,
             TableChange::SetOnReplicaDown(choice) => return self.set_on_replica_down(&stored, *choice),
             TableChange::SetAutoSplit(auto) => self.set_auto_split(&mut table, *auto)?,
+            TableChange::SetLeaderless(change) => super::leaderless::set_options(&mut table, change)?,
             TableChange::SetCacheTtl(seconds) => {
                 self.set_cache_ttl(table.id, *seconds);
                 return Ok(());

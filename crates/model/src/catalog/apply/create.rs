@@ -1,6 +1,6 @@
 //! CREATE TABLE, CREATE INDEX, and the columns that ALTER TABLE adds.
 
-use super::{limits, names};
+use super::{leaderless, limits, names};
 use crate::catalog::{
     Allocation, Catalog, Check, Column, Generated, Index, NamedObject, NewColumn, NewIndex, NewTable, ROW_ID_COLUMN,
     Table,
@@ -33,7 +33,7 @@ impl Catalog {
             foreign_keys: vec![],
             fragmentation: Fragmentation::None,
             fragments: Default::default(),
-            replication: new.replication,
+            replication: new.replication.clone(),
             read_balance: new.read_balance,
             on_replica_down: new.on_replica_down,
             splitting: Default::default(),
@@ -48,6 +48,7 @@ impl Catalog {
             }
             self.add_column(&mut table, column)?;
         }
+        self.add_siblings(&mut table)?;
         self.add_key(&mut table, new)?;
         for unique in &new.uniques {
             self.add_index(&mut table, unique)?;
@@ -116,7 +117,7 @@ impl Catalog {
             generated,
             hidden: false,
         });
-        Ok(())
+        new.merge.map_or(Ok(()), |merge| leaderless::merge_column(table, id, merge))
     }
 
     /// The primary key, or the hidden column in its place.

@@ -9,6 +9,7 @@ mod creation;
 mod fragments;
 mod groups;
 mod information;
+mod leaderless;
 mod maps;
 mod moves;
 mod nodes;

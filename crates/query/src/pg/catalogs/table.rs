@@ -114,8 +114,8 @@ fn define(name: &'static str, columns: &'static str, rows: Rows) -> Definition {
                 "b" => SqlType::Bool,
                 "f" => SqlType::Float4,
                 "d" => SqlType::Float8,
-                "z" => SqlType::TimestampTz(None),
                 "j" => SqlType::Jsonb,
+                "z" => SqlType::TimestampTz(None),
                 _ => SqlType::Text,
             };
             let vector = matches!(letter, "v" | "w");

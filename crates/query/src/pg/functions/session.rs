@@ -32,6 +32,10 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn set_setting(&self, name: &str, value: &str, local: bool) -> Result<String>;
     /// All settings with their values.
     fn settings(&self) -> Vec<(&'static str, String)>;
+    /// Whether the session's role may read a table.
+    fn may_select(&self, _table: RelationId) -> bool {
+        false
+    }
     /// The rows of `pg_prepared_statements`.
     fn prepared_statements(&self) -> Vec<Row>;
     /// The rows of `pg_cursors`.
@@ -43,8 +47,6 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// # Errors
     /// `InsufficientPrivilege`.
     fn cancel(&self, process_id: i32) -> Result<bool>;
-    /// Whether the session may read a table.
-    fn may_read(&self, table: RelationId) -> bool;
     /// The rows of `atoll.statements`.
     fn statements(&self) -> Vec<StatementTotals>;
     /// The rows of `atoll.history`.
@@ -155,7 +157,7 @@ const ASKING: [&str; 30] = [
 ];
 
 /// System views whose rows are the session's.
-const OF_SESSION: [&str; 13] = [
+const OF_SESSION: [&str; 14] = [
     "pg_settings",
     "pg_prepared_statements",
     "pg_cursors",
@@ -166,6 +168,7 @@ const OF_SESSION: [&str; 13] = [
     "cached_answers",
     "history",
     "endpoints",
+    "fragments",
     "replica_uses",
     "consumers",
     "materialized_views",

@@ -1,0 +1,60 @@
+//! Rows as `jsonb`, for siblings and lost updates.
+
+use super::Rules;
+use super::version::Treatment;
+use crate::{SqlType, Value, text};
+use std::collections::BTreeMap;
+
+/// All columns but that of the siblings.
+pub(super) fn row(rules: Rules<'_>, row: &[Value]) -> String {
+    let shown = rules.columns().filter(|(.., treatment)| *treatment != Treatment::Siblings).map(|(at, ..)| at);
+    object(&members(rules, row, shown))
+}
+
+pub(super) fn key(rules: Rules<'_>, row: &[Value]) -> String {
+    object(&members(rules, row, rules.table.key_positions()))
+}
+
+pub(super) fn bytes(bytes: &[u8]) -> String {
+    value(&SqlType::Bytea, &Value::Bytea(bytes.to_vec()))
+}
+
+pub(super) fn members(
+    rules: Rules<'_>,
+    row: &[Value],
+    positions: impl IntoIterator<Item = usize>,
+) -> BTreeMap<String, String> {
+    let columns = positions.into_iter().map(|at| (&rules.table.columns[at], &row[at]));
+    columns.map(|(column, of)| (column.name.clone(), value(&column.ty, of))).collect()
+}
+
+pub(super) fn object(members: &BTreeMap<String, String>) -> String {
+    let members: Vec<String> = members.iter().map(|(name, value)| format!("{}: {value}", string(name))).collect();
+    let object = format!("{{{}}}", members.join(", "));
+    // What `jsonb` cannot hold, also within the array of siblings (a `json` with \u0000, or nested too deep), is kept as a string.
+    text::normalise_jsonb(&array(std::slice::from_ref(&object)))
+        .and_then(|_| text::normalise_jsonb(&object))
+        .unwrap_or_else(|_| string(&object))
+}
+
+/// Of values that are normalised, and so is the array.
+pub(super) fn array(items: &[String]) -> String {
+    format!("[{}]", items.join(", "))
+}
+
+fn value(ty: &SqlType, of: &Value) -> String {
+    match (ty, of) {
+        (_, Value::Null) => "null".to_owned(),
+        (_, Value::Bool(flag)) => flag.to_string(),
+        (SqlType::Json | SqlType::Jsonb, Value::Text(json)) => json.clone(),
+        (SqlType::Array(item), Value::Array(items)) => array(&items.iter().map(|x| value(item, x)).collect::<Vec<_>>()),
+        (_, Value::Int2(_) | Value::Int4(_) | Value::Int8(_) | Value::Numeric(..)) => text::to_text(ty, of),
+        (_, Value::Float4(number)) if number.is_finite() => text::to_text(ty, of),
+        (_, Value::Float8(number)) if number.is_finite() => text::to_text(ty, of),
+        _ => string(&text::to_text(ty, of)),
+    }
+}
+
+fn string(text: &str) -> String {
+    serde_json::Value::from(text).to_string()
+}
