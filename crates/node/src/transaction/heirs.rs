@@ -6,7 +6,7 @@
 use super::Txn;
 use super::write::Placed;
 use crate::copies::{self, Key};
-use atoll_model::{Catalog, Error, ErrorKind, Fragment, Fragmentation, Result, Row, SiteId, Table, Value};
+use atoll_model::{Catalog, Error, ErrorKind, Fragment, Fragmentation, Replication, Result, Row, SiteId, Table, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, Replica, RowChange};
 use std::collections::BTreeSet;
@@ -118,6 +118,9 @@ impl Txn {
 
     /// Gives a table's empty heirs all rows. The caller has locked it exclusively, and has filled the heirs of its parent.
     pub(crate) async fn fill_heirs(&self, table: &Arc<Table>) -> Result<()> {
+        // The copies of a leaderless table are the same by now. Each heir begins with plain rows at all its copies, which need no versions.
+        let plain = table.leaderless().map(|_| Arc::new(Table { replication: Replication::All, ..(**table).clone() }));
+        let table = plain.as_ref().unwrap_or(table);
         for at in table.sources() {
             let source = Self::first_replica(table, at)?;
             let branch = self.branch_at(source.site).await?;

@@ -177,9 +177,9 @@ impl Effective {
                 "follower" => ReadConsistency::Follower,
                 _ => ReadConsistency::Cluster,
             },
-            forwarding: Forwarding::named(&values["atoll.forwarding"]),
             has_request_id: !values["atoll.request_id"].is_empty(),
             reports_writes: values["atoll.report_writes"] == "on",
+            forwarding: Forwarding::named(&values["atoll.forwarding"]),
             small_plans: values["atoll.small_plans"] == "on",
             cache_ttl: duration(&values["atoll.cache_ttl"]),
         }
@@ -390,9 +390,9 @@ impl Settings {
             "bytea_output" => only(&["hex"]),
             "standard_conforming_strings" => only(&["on", "true", "1", "yes"]).map(|_| "on".into()),
             "atoll.cache_ttl" if lower == "tables" => Ok(lower),
-            "atoll.forwarding" => only(&["on", "notice", "off"]).map(|_| lower.clone()),
             "atoll.request_id" if value.len() > 255 => Err(invalid().detail("A request id has at most 255 bytes.")),
             "atoll.report_writes" => Ok(if parse_bool(value).map_err(|_| invalid())? { "on" } else { "off" }.into()),
+            "atoll.forwarding" => only(&["on", "notice", "off"]).map(|_| lower.clone()),
             "atoll.small_plans" => only(&["on", "off"]).map(|_| lower.clone()),
             "atoll.read_consistency" => only(&["site", "cluster", "follower"]).map(|_| lower.clone()),
             "default_transaction_isolation" | "transaction_isolation" => {

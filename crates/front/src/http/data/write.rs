@@ -8,6 +8,7 @@ use crate::http::carried::{Achieved, Carried};
 use crate::http::json::Given;
 use crate::http::query::Terms;
 use crate::http::{ErrorAnswer, Failure, body, once};
+use atoll_model::leaderless::REQUEST_CONSTRAINT;
 use atoll_model::{Column, Error, ErrorKind, Privileges, Result, Returns, Securable, Table, Zone};
 use axum::Json;
 use axum::extract::Request;
@@ -181,7 +182,7 @@ async fn commit(
             Ok((status, Json(Written { success: true, row, achieved: answer.achieved })).into_response())
         }
         Err(error)
-            if error.kind() == ErrorKind::UniqueViolation && error.constraint_name() == Some("atoll_request_id") =>
+            if error.kind() == ErrorKind::UniqueViolation && error.constraint_name() == Some(REQUEST_CONSTRAINT) =>
         {
             let written = Written { success: true, row: None, achieved: None };
             Ok((status, [(once::REPLAYED, "true")], Json(written)).into_response())

@@ -157,7 +157,7 @@ const ASKING: [&str; 30] = [
 ];
 
 /// System views whose rows are the session's.
-const OF_SESSION: [&str; 14] = [
+const OF_SESSION: [&str; 15] = [
     "pg_settings",
     "pg_prepared_statements",
     "pg_cursors",
@@ -172,6 +172,7 @@ const OF_SESSION: [&str; 14] = [
     "replica_uses",
     "consumers",
     "materialized_views",
+    "lost_updates",
 ];
 
 /// Whether an expression calls a function that asks the session, outside of its subqueries.
