@@ -157,7 +157,7 @@ const ASKING: [&str; 30] = [
 ];
 
 /// System views whose rows are the session's.
-const OF_SESSION: [&str; 15] = [
+const OF_SESSION: [&str; 16] = [
     "pg_settings",
     "pg_prepared_statements",
     "pg_cursors",
@@ -169,6 +169,7 @@ const OF_SESSION: [&str; 15] = [
     "history",
     "endpoints",
     "fragments",
+    "maps",
     "replica_uses",
     "consumers",
     "materialized_views",
