@@ -74,7 +74,7 @@ pub(super) async fn row(
     Reading { caller, carried, statement, parameters, .. }: Reading<'_>,
 ) -> Result<Response, Failure> {
     parameters.end()?;
-    let sql = format!("SELECT {} FROM {}{}", statement.column_names(), statement.table_name(), statement.filter());
+    let sql = format!("SELECT * FROM {}{}", statement.table_name(), statement.filter());
     let terms = Terms { returns: Some(Returns::Row), carried, ..Terms::default() };
     let answer = caller.ask(sql, statement.params, terms).await?;
     let rows = answer.data.get();
@@ -171,10 +171,9 @@ impl Reading<'_> {
             return Err(error.hint("\"next\" of the page before has it."));
         }
         statement.after(after);
-        let (columns, table, filter) = (statement.column_names(), statement.table_name(), statement.filter());
+        let (table, filter) = (statement.table_name(), statement.filter());
         // One more tells whether there is another page.
-        let sql =
-            format!("SELECT {columns} FROM {table}{filter} ORDER BY {} LIMIT {}", statement.key_names(), limit + 1);
+        let sql = format!("SELECT * FROM {table}{filter} ORDER BY {} LIMIT {}", statement.key_names(), limit + 1);
         let answer = caller.ask(sql, statement.params, Terms { carried, ..Terms::default() }).await?;
         let mut data: Vec<Box<RawValue>> = serde_json::from_str(answer.data.get()).map_err(unreadable)?;
         data.truncate(limit);
