@@ -23,6 +23,9 @@ use std::time::{Duration, Instant};
 
 const NODES: [usize; 3] = [1, 2, 3];
 
+/// One of these is in the reason that an island gives for what it does not serve.
+const ISLAND: [&str; 2] = ["no majority", "in doubt"];
+
 /// The site of a node.
 fn site(id: usize) -> &'static str {
     ["main", "node2", "node3"][id - 1]
@@ -191,7 +194,11 @@ impl Bed {
         until("what a node says instead of being an island", None, || {
             let said = self.connect(id).and_then(|mut client| {
                 let outcome = client.query(&format!("SELECT * FROM only_at_{other}"));
-                if outcome.is_err() && client.advice().contains("no majority") { Ok(None) } else { outcome.map(Some) }
+                if outcome.is_err() && ISLAND.iter().any(|words| client.advice().contains(words)) {
+                    Ok(None)
+                } else {
+                    outcome.map(Some)
+                }
             });
             said.transpose().map(|said| format!("{said:?}"))
         });
