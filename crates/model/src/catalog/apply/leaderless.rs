@@ -171,7 +171,7 @@ fn check_columns(table: &Table, options: &Leaderless) -> Result<()> {
     let grows = |column: &&Column| options.merge_of(column.id) == Some(Merge::Set) || is_siblings(options, column);
     if let Some(column) = table.columns.iter().filter(is_indexed).find(grows) {
         let what = format!("an index on column \"{}\"", column.name);
-        return Err(refused(table, &what, "A merge could make its value too long for an index.")
+        return Err(refused(table, &what, "A merge could make a set, or siblings, too long for an index.")
             .hint("Make each element a row."));
     }
     let holds = |c: &Column| c.ty == SqlType::Jsonb && !c.not_null && !table.key.contains(&c.id);

@@ -52,6 +52,7 @@ fn fragments_are_split_and_merged_while_they_are_written() {
     bed.run(1, &format!("CREATE TABLE sums (id int PRIMARY KEY, n counter, note text) WITH ({options})"));
     bed.run(1, "CREATE INDEX ON sums (note)");
     bed.run(2, "INSERT INTO sums SELECT g, 0, 'note ' || g FROM generate_series(0, 1999) g");
+    bed.settle("sums");
     bed.run(3, "UPDATE sums SET n = n + 5 WHERE id >= 1000; DELETE FROM sums WHERE id >= 1500");
     bed.settle("sums");
 
