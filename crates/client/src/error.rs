@@ -3,6 +3,7 @@
 //! Invariant: after any error but [`Error::Unknown`], nothing is written.
 
 use atoll_model::ErrorKind;
+use atoll_model::leaderless::REQUEST_CONSTRAINT;
 use std::time::Duration;
 
 /// Why a statement has no answer.
@@ -79,6 +80,6 @@ impl Error {
     pub(crate) fn is_done_before(&self) -> bool {
         let Error::Postgres(error) = self else { return false };
         self.is(ErrorKind::UniqueViolation)
-            && error.as_db_error().and_then(|error| error.constraint()) == Some("atoll_request_id")
+            && error.as_db_error().and_then(|error| error.constraint()) == Some(REQUEST_CONSTRAINT)
     }
 }

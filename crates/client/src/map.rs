@@ -4,7 +4,7 @@
 
 use crate::Error;
 use crate::connection::Connection;
-use atoll_model::{Domain, NodeId, Replication, SiteId, Table, text};
+use atoll_model::{Domain, NodeId, SiteId, Table, text};
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
@@ -62,7 +62,7 @@ impl Map {
 
     /// Whether the table is known to take request ids.
     pub(crate) fn is_leaderless(&self) -> bool {
-        self.table.as_ref().is_some_and(|table| !matches!(table.replication, Replication::All | Replication::Quorum))
+        self.table.as_ref().is_some_and(|table| table.leaderless().is_some())
     }
 
     /// The nodes that have a serving copy of all fragments in which the key's rows may lie. None: no node is better than another.

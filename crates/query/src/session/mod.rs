@@ -583,11 +583,12 @@ impl Session for SqlSession {
     }
 
     fn setting(&self, name: &str) -> Option<String> {
-        self.settings.get(name).ok().map(str::to_owned)
+        let told = leaderless::shown(name, &self.clock, &*self.engine.cluster);
+        told.or_else(|| self.settings.get(name).ok().map(str::to_owned))
     }
 
     fn set_setting(&mut self, name: &str, value: &str) -> Result<()> {
-        self.set_one(name, Some(value), false)
+        self.set_one(name, Some(value), false).map(|()| self.take_over_clock())
     }
 
     fn reported_settings(&self) -> Vec<(String, String)> {
