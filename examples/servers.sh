@@ -10,6 +10,7 @@
 declare -A port=() process=() accounts=()
 # In the order in which they were begun; they are ended in the opposite one.
 begun=()
+last_signal=TERM
 
 say() { printf '%s\n' "$*"; }
 
@@ -27,7 +28,7 @@ clean_up() {
     local status=$? i
     trap - EXIT INT TERM HUP
     for ((i = ${#begun[@]} - 1; i >= 0; i--)); do
-        end_process "${begun[i]}" TERM
+        end_process "${begun[i]}" "$last_signal"
     done
     rm -rf "$work"
     exit "$status"

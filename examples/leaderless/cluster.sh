@@ -30,6 +30,9 @@ command -v python3 >/dev/null || die "python3 is not installed"
 take_port http1 HTTP_PORT "${HTTP_PORT:-8000}"
 http=http://localhost:${port[http1]}
 
+# Their data is removed, so nodes need not hand anything over, for which the last ones would wait.
+last_signal=KILL
+
 url_of() { printf 'postgres://atoll@127.0.0.1:%s/atoll' "${port[sql$1]}"; }
 
 # value NODE SQL: the answer, bare.

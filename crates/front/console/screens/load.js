@@ -53,7 +53,7 @@ function Loads({ fragments, tools }) {
   const total = fragments.reduce((sum, fragment) => sum + fragment.rate, 0);
   const hot = (fragment) => hotKeys(fragment).map(({ key, operations }) => html`
     <div class="row">
-      <span>${key.join(' | ')} <span class="quiet">${figure(operations)}</span></span>
+      <span>${key.join(' | ')} <span class="quiet">× ${figure(operations)}</span></span>
       ${tools && !saltedOf(fragment) && html`
         <${Action} title="Salt" note="Spreads the rows of this key over fragments of their own. A read of all of them asks each." onRun=${tools.onRun}
           field=${{ label: 'Buckets', options: [4, 2, 8, 16] }} sql=${(buckets) => `ALTER TABLE ${name(tools.table)} SALT KEY ${tuple(key)} INTO ${buckets} BUCKETS`} />`}
