@@ -113,6 +113,11 @@ impl<'a> Garage<'a> {
         })
     }
 
+    /// Has the first node bring the others up to date now, which it does by itself every ten minutes.
+    pub async fn repair(&self) -> Result<(), BenchError> {
+        self.tell(0, "repair --yes tables").await.map(drop)
+    }
+
     /// How many items a node itself has.
     pub async fn items(&self, at: usize) -> Result<usize, BenchError> {
         let statistics = self.tell(at, "stats").await?;

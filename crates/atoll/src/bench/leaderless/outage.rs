@@ -22,8 +22,7 @@ const RATE: u32 = 500;
 const CLIENTS: i32 = 10;
 /// The bytes of a row's key and value.
 const ROW: usize = size_of::<i32>() + VALUE;
-/// Garage looks for what it has missed every ten minutes, and soon after its start.
-const GARAGE_PATIENCE: Duration = Duration::from_secs(120);
+const GARAGE_PATIENCE: Duration = Duration::from_secs(60);
 
 /// What was written while the node was dead.
 struct Written {
@@ -98,6 +97,10 @@ async fn at_garage(program: &Program, span: Duration) -> Result<Figures, BenchEr
     until(async || garage.items(2).await).await?;
     let (answers, mut has_all) = (began.elapsed(), None);
     while has_all.is_none() && began.elapsed() < GARAGE_PATIENCE {
+        // Until something arrives: the first node may not know yet that the third is back.
+        if garage.items(2).await? == ROWS as usize {
+            garage.repair().await?;
+        }
         tokio::time::sleep(Duration::from_millis(200)).await;
         has_all = (garage.items(2).await? == ROWS as usize + written.distinct).then(|| began.elapsed());
     }
@@ -139,11 +142,12 @@ pub async fn run(garage: Option<&Program>, span: Duration) -> Result<Table, Benc
     }
     table.note(format!(
         "One of three nodes is killed, and another is given {RATE} writes a second, to rows of {ROW} bytes beside {} that do not change. Times count from \
-         the start of the new process, which nobody tells to repair anything.",
+         the start of the new process.",
         term::thousands(ROWS as u64),
     ));
-    if garage.is_none() {
-        table.note(NO_GARAGE);
-    }
+    table.note(match garage {
+        Some(_) => "Garage is told to repair its tables as soon as the node answers; Atoll is told nothing.",
+        None => NO_GARAGE,
+    });
     Ok(table)
 }
