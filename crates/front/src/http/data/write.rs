@@ -8,7 +8,8 @@ use crate::http::carried::{Achieved, Carried};
 use crate::http::json::Given;
 use crate::http::query::Terms;
 use crate::http::{ErrorAnswer, Failure, body, once};
-use atoll_model::{Column, Error, ErrorKind, Privileges, Replication, Result, Returns, Securable, Table, Zone};
+use atoll_model::leaderless::REQUEST_CONSTRAINT;
+use atoll_model::{Column, Error, ErrorKind, Privileges, Result, Returns, Securable, Table, Zone};
 use axum::Json;
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode};
@@ -50,7 +51,7 @@ struct Written {
 /// 22023 for what is none; 0A000 where the table keeps none.
 pub(super) fn request_id<'a>(table: &Table, headers: &'a HeaderMap) -> Result<Option<&'a str>> {
     let Some(key) = headers.get(once::HEADER) else { return Ok(None) };
-    if matches!(table.replication, Replication::All | Replication::Quorum) {
+    if table.leaderless().is_none() {
         let message = format!("table \"{}\" is not leaderless, and knows no Idempotency-Key", table.name);
         return Err(
             Error::unsupported(message).hint("Leave the header out, or write through an endpoint, which takes it.")
@@ -181,7 +182,7 @@ async fn commit(
             Ok((status, Json(Written { success: true, row, achieved: answer.achieved })).into_response())
         }
         Err(error)
-            if error.kind() == ErrorKind::UniqueViolation && error.constraint_name() == Some("atoll_request_id") =>
+            if error.kind() == ErrorKind::UniqueViolation && error.constraint_name() == Some(REQUEST_CONSTRAINT) =>
         {
             let written = Written { success: true, row: None, achieved: None };
             Ok((status, [(once::REPLAYED, "true")], Json(written)).into_response())
