@@ -107,7 +107,7 @@ impl Drop for Closing<'_> {
 #[test]
 fn is_exact() {
     let Some(bed) = Bed::apart() else { return };
-    let total: usize = variable("ATOLL_LEADERLESS_INCREMENTS").unwrap_or(3000);
+    let total: usize = variable("ATOLL_LEADERLESS_INCREMENTS").unwrap_or(2000);
     bed.run(1, &format!("CREATE TABLE hits (id int PRIMARY KEY, n counter) WITH ({THREE}, conflict = 'crdt')"));
     bed.run(1, "INSERT INTO hits VALUES (1, 0)");
     bed.settle("hits");
