@@ -113,9 +113,15 @@ impl<'a> Garage<'a> {
         })
     }
 
-    /// Has the first node bring the others up to date now, which it does by itself every ten minutes.
+    /// Has the others bring the third node up to date now, and not at their next periodic comparison. Once only.
     pub async fn repair(&self) -> Result<(), BenchError> {
-        self.tell(0, "repair --yes tables").await.map(drop)
+        // A node that has lived so briefly may not have stored who the others are.
+        let address = self.tell(2, "node id --quiet").await?;
+        for at in [0, 1] {
+            self.tell(at, &format!("node connect {address}")).await?;
+        }
+        // `repair tables` leaves K2V out; a new version of the same layout has all tables compared.
+        self.tell(0, "layout apply --version 2").await.map(drop)
     }
 
     /// How many items a node itself has.

@@ -96,11 +96,8 @@ async fn at_garage(program: &Program, span: Duration) -> Result<Figures, BenchEr
     garage.nodes[2].process.revive()?;
     until(async || garage.items(2).await).await?;
     let (answers, mut has_all) = (began.elapsed(), None);
+    garage.repair().await?;
     while has_all.is_none() && began.elapsed() < GARAGE_PATIENCE {
-        // Until something arrives: the first node may not know yet that the third is back.
-        if garage.items(2).await? == ROWS as usize {
-            garage.repair().await?;
-        }
         tokio::time::sleep(Duration::from_millis(200)).await;
         has_all = (garage.items(2).await? == ROWS as usize + written.distinct).then(|| began.elapsed());
     }
@@ -146,7 +143,7 @@ pub async fn run(garage: Option<&Program>, span: Duration) -> Result<Table, Benc
         term::thousands(ROWS as u64),
     ));
     table.note(match garage {
-        Some(_) => "Garage is told to repair its tables as soon as the node answers; Atoll is told nothing.",
+        Some(_) => "Garage is made to compare its tables when the node answers; Atoll is told nothing.",
         None => NO_GARAGE,
     });
     Ok(table)
