@@ -26,7 +26,8 @@ fn spread(keys: Vec<i64>, per_second: f64) -> Demand {
 impl World {
     fn of(fragmentation: NewFragmentation, fragments: Option<u32>) -> World {
         let (name, ty) = ("k".to_owned(), SqlType::Int8);
-        let column = NewColumn { name, ty, not_null: true, default: None, missing: Value::Null, identity: None };
+        let column =
+            NewColumn { name, ty, not_null: true, default: None, missing: Value::Null, identity: None, merge: None };
         let table = NewTable { fragmentation, fragments, ..NewTable::new("t", vec![column]) };
         let mut world = World { catalog: Catalog::initial(), policy: Policy::default(), seconds: 0 };
         world.apply(CatalogCommand::CreateTable(Box::new(table)));
