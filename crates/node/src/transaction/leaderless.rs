@@ -171,7 +171,10 @@ impl Txn {
     /// Refuses changes that would make a row another one: that is a DELETE and an INSERT, which meet conflicts each by itself.
     pub(super) fn check_keys_stay(table: &Table, changes: &[RowChange]) -> Result<()> {
         let key = if table.leaderless().is_some() { table.key_positions() } else { return Ok(()) };
-        let moves = |change: &RowChange| matches!(change, RowChange::Update { old, new } if key.iter().any(|at| !old[*at].matches(&new[*at])));
+        let moves = |change: &RowChange| match change {
+            RowChange::Update { old, new } => key.iter().any(|at| !old[*at].matches(&new[*at])),
+            RowChange::Insert(_) | RowChange::Delete(_) => false,
+        };
         if !changes.iter().any(moves) {
             return Ok(());
         }

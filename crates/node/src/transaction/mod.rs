@@ -486,7 +486,7 @@ impl Transaction for Txn {
             state.savepoints.clear();
             (std::mem::take(&mut state.branches), state.ddl.take())
         };
-        let wrote = branches.iter().any(|(_, branch)| branch.has_writes());
+        let wrote = ddl.as_ref().is_some_and(Ddl::has_changes) || branches.iter().any(|(_, b)| b.has_writes());
         let timestamp = self.commit_branches(branches, ddl).await?;
         self.acknowledge(wrote).await.map(|()| timestamp)
     }
