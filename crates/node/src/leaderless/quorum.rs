@@ -65,7 +65,8 @@ impl Replicator {
     pub(crate) fn is_everywhere(&self, fragment: FragmentId, clock: &Clock) -> bool {
         let layout = self.layout.load();
         let has = |site: &SiteId| self.known(&layout, (fragment, *site)).is_some_and(|s| s.clock.covers(clock));
-        layout.fragments.get(&fragment).is_none_or(|placed| placed.fragment().replicas.iter().all(has))
+        clock.is_empty()
+            || layout.fragments.get(&fragment).is_none_or(|placed| placed.fragment().replicas.iter().all(has))
     }
 
     /// A transaction has written at a copy here.
