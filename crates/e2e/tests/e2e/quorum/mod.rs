@@ -140,7 +140,13 @@ impl<'a> Bed<'a> {
     #[track_caller]
     fn settle(&mut self) {
         until(NOTHING, || self.rows(UNWELL));
-        assert_eq!(findings(&mut self.client), NOTHING);
+        let mut found = vec![];
+        // After a member's restart, VERIFY may still meet a connection from before.
+        until(false, || {
+            found = findings(&mut self.client);
+            found.iter().any(|row| row.contains(",unavailable,"))
+        });
+        assert_eq!(found, NOTHING);
     }
 
     /// Has clients write `entries` and `counter`, at first at a site, while something happens. What they were told has to hold afterwards.
