@@ -82,7 +82,11 @@ cut_off() {
     sleep 0.2 # The relay looks twenty times a second.
 }
 
-heal() { rm "$work/cut"; }
+# heal: returns when all nodes take part again, which VERIFY needs.
+heal() {
+    rm "$work/cut"
+    wait_for node1 value 1 'VERIFY ALL'
+}
 
 # agree: waits until all copies of leaderless tables have everything.
 agree() {
