@@ -75,7 +75,7 @@ impl<L, R: Default> State<L, R> {
     /// Makes sure that the branch can go on.
     pub(super) fn check(&self) -> Result<()> {
         if self.ended {
-            return Err(Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended"));
+            return Err(ended());
         }
         // Several scans of a statement share the branch, and its client hears of any: so each of them says what is wrong.
         self.failed.clone().map_or(Ok(()), Err)
@@ -168,6 +168,11 @@ pub(super) fn may_write(options: &BranchOptions, table: &Table) -> Result<()> {
     }
     let message = format!("cannot write to \"{}\" in a read-only transaction", table.name);
     Err(Error::new(ErrorKind::ReadOnlyTransaction, message))
+}
+
+/// A call has come after the end.
+pub(super) fn ended() -> Error {
+    Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended")
 }
 
 /// A commit was sent, and no answer came.

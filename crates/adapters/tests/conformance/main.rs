@@ -77,8 +77,8 @@ mod conforms {
             scans_side_by_side, abandoned_scans,
             scans_and_later_writes;
         transactions: nothing_is_seen_before_commit, one_snapshot_for_a_statement, one_snapshot_for_a_transaction,
-            own_writes, dropping_rolls_back, read_only, lost_updates, write_skew, what_is_read_is_locked, deadlocks, savepoints, failed_calls,
-            statistics;
+            own_writes, dropping_rolls_back, nothing_follows_a_rollback, read_only, lost_updates, write_skew, what_is_read_is_locked, deadlocks,
+            savepoints, failed_calls, statistics;
         writes: uniqueness, changed_in_place, exchanged_values, many_rows, what_goes_before_what_comes, rows_that_are_gone;
         locks: exclusive_and_shared, changed_rows, skipped_rows, missing_rows, many_keys, unique_values,
             values_without_rows, values_over_fragments, stricter_levels_see_new_values;

@@ -6,6 +6,9 @@ use crate::world::{
 };
 use atoll_model::{ErrorKind, Row, Value};
 use atoll_ports::site::{BranchOptions, Isolation, LockMode, LockWait, RowChange, ScanRequest};
+use futures::FutureExt as _;
+use futures::future::maybe_done;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 const LEVELS: [Isolation; 3] = [Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable];
@@ -121,6 +124,23 @@ pub async fn dropping_rolls_back(world: &World) -> TestResult {
     let next = world.here().begin(BranchOptions::default()).await?;
     let taken = tokio::time::timeout(Duration::from_secs(5), next.apply(&at, vec![insert(9, "9@x", 2)])).await;
     taken.map_err(|_| "the given up branch still holds its locks")??;
+    Ok(())
+}
+
+/// Another task may roll a branch back at any step of a call.
+pub async fn nothing_follows_a_rollback(world: &World) -> TestResult {
+    for steps in 1..8 {
+        // With a new table, statements have to be prepared first.
+        let (at, branch) = (world.accounts(0).await?, world.begin(Isolation::ReadCommitted).await?);
+        let mut call = pin!(maybe_done(branch.apply(&at, vec![insert(1, "1@x", 1)])));
+        for _ in 0..steps {
+            let _ = call.as_mut().now_or_never();
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        branch.rollback();
+        call.await;
+        assert_eq!(world.rows(&at).await?, Vec::<Row>::new(), "after {steps} steps");
+    }
     Ok(())
 }
 

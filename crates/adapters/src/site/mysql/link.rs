@@ -9,6 +9,7 @@
 use super::connection::{Flavor, Lease, Pool};
 use super::error::number;
 use super::values::Params;
+use crate::site::branch::ended;
 use crate::site::name::SiteName;
 use atoll_model::{Error, ErrorKind, Result};
 use mysql_async::prelude::Queryable as _;
@@ -428,10 +429,6 @@ fn given_up(site: &SiteName) -> Error {
         site.0
     );
     Error::new(ErrorKind::InFailedTransaction, why)
-}
-
-fn ended() -> Error {
-    Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended")
 }
 
 async fn roll_back(conn: &mut Conn, kind: &Kind) -> Result<(), mysql_async::Error> {

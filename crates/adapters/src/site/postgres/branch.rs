@@ -132,7 +132,7 @@ impl Inner {
             Some(link) if !stale => link,
             // Scans of an earlier statement may still need theirs.
             Some(link) if Arc::strong_count(&link) == 1 && !link.is_closed() => {
-                link.send(&format!("COMMIT; {begin}"));
+                link.send_begin(&format!("COMMIT; {begin}"));
                 link
             }
             _ => Arc::new(Link::begin(&self.site.pool, &begin).await?),
@@ -183,7 +183,7 @@ impl Inner {
             self.state.lock().link = None;
             // Scans of this statement may still need it.
             if Arc::strong_count(&reading) == 1 {
-                reading.send(&format!("COMMIT; {begin}"));
+                reading.send_begin(&format!("COMMIT; {begin}"));
                 return Ok(reading);
             }
         }

@@ -1,9 +1,12 @@
 //! One connection to a site's server, and a transaction on it.
 //!
 //! Invariants: statements are sent in the order in which their futures are first polled (the driver queues them), so several may be under
-//! way and a `BEGIN` need not be waited for; if it failed, so does what follows. A connection goes back to its pool only with no
-//! transaction open: a rollback is sent before, and whoever gets it next is served after that. A connection whose statement was
-//! given up before its answer came is cancelled and closed instead, lest the cancellation hit its next user.
+//! way and a `BEGIN` need not be waited for. A connection goes back to its pool only with no transaction open: a rollback is sent before,
+//! and whoever gets it next is served after that. A connection whose statement was given up before its answer came is cancelled and
+//! closed instead, lest the cancellation hit its next user.
+//!
+//! The server commits at once what it gets outside of a transaction. So nothing is sent after a rollback, whoever is still in the middle of
+//! a call; and no cancellation before the `BEGIN` is answered, as it might hit that and spare what follows.
 //!
 //! An insert that cannot be refused is not worth a way there and back of its own: it is *held* here, and goes with the next statement, or with
 //! the commit (CockroachDB pipelines and buffers writes alike). Whoever waits for that one is told if the insert has failed.
@@ -11,19 +14,21 @@
 use super::pool::{Lease, Pool};
 use super::tls::Tls;
 use super::values::{Encoded, Parameter, param_type};
+use crate::site::branch::ended;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
 use bytes::Bytes;
-use futures::FutureExt as _;
-use futures::future::{MaybeDone, join, maybe_done};
-use parking_lot::Mutex;
+use futures::future::{BoxFuture, MaybeDone, OptionFuture, Shared, join, maybe_done};
+use futures::{FutureExt as _, TryStreamExt as _};
+use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Client, CopyInSink, Row, Statement};
+use tokio_postgres::{Client, CopyInSink, Row, SimpleQueryStream, Statement};
 
 /// Prepared statements kept per connection; beyond, all are forgotten and prepared anew.
 const MAX_STATEMENTS: usize = 256;
@@ -78,6 +83,9 @@ struct Released<F: Future> {
     insert: Option<Pin<Box<MaybeDone<F>>>>,
 }
 
+/// The answer to a `BEGIN`.
+type Begun = Shared<BoxFuture<'static, Result<()>>>;
+
 /// A connection with a transaction on it.
 pub(super) struct Link {
     /// Taken only when the link goes.
@@ -85,6 +93,10 @@ pub(super) struct Link {
     pool: Arc<Pool>,
     /// A transaction is open, so far as was sent.
     open: AtomicBool,
+    /// `None` once it is known to have begun.
+    begun: Mutex<Option<Begun>>,
+    /// Whoever may send something holds this for reading.
+    is_rolled_back: RwLock<bool>,
     /// Statements whose answers are waited for.
     under_way: AtomicUsize,
     /// Somebody stopped waiting for an answer.
@@ -104,7 +116,7 @@ impl Link {
     pub(super) async fn begin(pool: &Arc<Pool>, begin: &str) -> Result<Self> {
         let link = Link::free(pool).await?;
         link.open.store(true, Ordering::Relaxed);
-        link.send(begin);
+        link.send_begin(begin);
         Ok(link)
     }
 
@@ -126,6 +138,8 @@ impl Link {
             lease: Some(lease),
             pool: pool.clone(),
             open: AtomicBool::new(false),
+            begun: Mutex::default(),
+            is_rolled_back: RwLock::new(false),
             under_way: AtomicUsize::new(0),
             abandoned: AtomicBool::new(false),
             doubts: AtomicUsize::new(0),
@@ -150,6 +164,29 @@ impl Link {
 
     /// Sends commands without waiting for their end. Should they fail, so does whatever comes next in the transaction.
     pub(super) fn send(&self, commands: &str) {
+        let is_rolled_back = self.is_rolled_back.read();
+        if !*is_rolled_back {
+            self.queue(commands);
+        }
+    }
+
+    /// The same for commands that begin a transaction. Whoever waits for a statement is told if they have failed.
+    pub(super) fn send_begin(&self, commands: &str) {
+        let is_rolled_back = self.is_rolled_back.read();
+        if *is_rolled_back {
+            return;
+        }
+        // If they cannot be sent, neither can the next statement.
+        let answer = self.connection().client.simple_query_raw(commands).now_or_never().and_then(Result::ok);
+        let site = self.pool.site().clone();
+        let begun = |answer: SimpleQueryStream| {
+            answer.try_for_each(|_| std::future::ready(Ok(()))).map(move |end| end.map_err(|e| site.error(&e)))
+        };
+        *self.begun.lock() = answer.map(|answer| begun(answer).boxed().shared());
+        self.doubts.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn queue(&self, commands: &str) {
         // The first poll puts them into the connection's queue; the answer is discarded by the driver when it comes.
         let _ = self.connection().client.batch_execute(commands).now_or_never();
         self.doubts.fetch_add(1, Ordering::Relaxed);
@@ -289,11 +326,24 @@ impl Link {
     /// Waits for an answer, and remembers should that be given up.
     ///
     /// # Errors
-    /// `SiteUnavailable`: it was given up, because the site does not answer.
+    /// `SiteUnavailable`: it was given up, because the site does not answer. `NoActiveTransaction`: it is rolled back. Those of `BEGIN`.
     pub(super) async fn watched<T>(&self, answer: impl Future<Output = T>) -> Result<T> {
         let mut watch = Watch { link: self, answered: false };
         self.under_way.fetch_add(1, Ordering::Relaxed);
-        let answer = self.pool.attended(answer).await?;
+        let (mut answer, mut begun) = (pin!(answer), self.begun.lock().clone());
+        // A future of the driver's may send at any poll: a statement, for one, when it has been prepared.
+        let within_transaction = poll_fn(|context| {
+            let is_rolled_back = self.is_rolled_back.read();
+            if *is_rolled_back {
+                return Poll::Ready(Err(ended()));
+            }
+            if let Some(Poll::Ready(outcome)) = begun.as_mut().map(|begun| begun.poll_unpin(context)) {
+                outcome?;
+                (begun, *self.begun.lock()) = (None, None);
+            }
+            answer.as_mut().poll(context).map(Ok)
+        });
+        let answer = self.pool.attended(within_transaction).await??;
         watch.answered = true;
         Ok(answer)
     }
@@ -327,22 +377,27 @@ impl Link {
         if !self.open.swap(false, Ordering::Relaxed) {
             return;
         }
+        *self.is_rolled_back.write() = true;
         if self.under_way.load(Ordering::Relaxed) > 0 {
             self.abandoned.store(true, Ordering::Relaxed);
         }
         if self.abandoned.load(Ordering::Relaxed) {
             self.cancel_soon();
         }
-        self.send("ROLLBACK");
+        self.queue("ROLLBACK");
     }
 
     /// Asks the server to end what is running.
     fn cancel_soon(&self) {
         let connection = self.connection();
-        let (token, tls) = (connection.client.cancel_token(), connection.tls.clone());
+        let (token, tls, begun) = (connection.client.cancel_token(), connection.tls.clone(), self.begun.lock().clone());
+        let cancel = async move {
+            OptionFuture::from(begun).await;
+            token.cancel_query(tls).await
+        };
         // Without a runtime the process is about to end, and the connection with it.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move { tokio::time::timeout(CANCEL_TIMEOUT, token.cancel_query(tls)).await });
+            runtime.spawn(async move { tokio::time::timeout(CANCEL_TIMEOUT, cancel).await });
         }
     }
 }
@@ -354,7 +409,7 @@ impl Drop for Link {
             if abandoned {
                 self.cancel_soon();
             }
-            self.send("ROLLBACK");
+            self.queue("ROLLBACK");
         }
         if abandoned && let Some(lease) = self.lease.take() {
             // Closing it: the driver first waits for what was sent.
