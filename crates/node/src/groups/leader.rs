@@ -22,6 +22,9 @@ use tokio_util::sync::CancellationToken;
 /// For how long a group without a leader has those who need one wait. After that they are refused at once.
 const VACANCY: Duration = Duration::from_secs(10);
 
+/// How often it is looked whether a leader's member is back.
+const LOOK: Duration = Duration::from_millis(20);
+
 /// How often a leader looks for prepared branches that are nobody's.
 const SWEEP: Duration = Duration::from_secs(5);
 
@@ -238,6 +241,21 @@ impl Seat {
 
     /// The leader, or the next one if that comes in time.
     pub(super) async fn leader(&self) -> Option<Arc<Leader>> {
+        let leader = self.taken().await?;
+        let Place { driver, member, over, .. } = &leader.place;
+        if !member.site.is_down() {
+            return Some(leader);
+        }
+        // Whatever is asked of it now fails at once, while the probe that decides about it may take the group's patience.
+        member.suspected.notify_one();
+        let deadline = Instant::now() + 2 * driver.setup.options.patience;
+        while member.site.is_down() && !over.is_cancelled() && Instant::now() < deadline {
+            sleep(LOOK).await;
+        }
+        self.taken().await
+    }
+
+    async fn taken(&self) -> Option<Arc<Leader>> {
         let deadline = {
             let now = self.0.borrow();
             if let Some(leader) = now.serving() {
