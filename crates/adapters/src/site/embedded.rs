@@ -343,8 +343,8 @@ impl Branch for EmbeddedBranch {
     }
 
     async fn define(&self, at: &Replica, before: Option<&Table>) -> Result<()> {
-        if before.is_some() && at.table.leaderless().is_some() {
-            return self.noting_failure(self.engine.copy(at)?.redefine(&self.txn));
+        if let Some(before) = before.filter(|_| at.table.leaderless().is_some()) {
+            return self.noting_failure(self.engine.copy(at)?.redefine(&self.txn, self.wait, before).await);
         }
         // A stored row says itself which columns it has, and a fragment's key space needs no creation.
         Ok(())

@@ -26,7 +26,7 @@ use super::row::{corrupt, encode_row};
 use super::{At, TableCodec};
 use crate::kv::{LockWait, Scan, Space, Store, Stored, Txn, TxnOptions, View, stamped_key};
 use atoll_model::leaderless::{Kind, Role, Rules, Shape, Standing, Version, Writer};
-use atoll_model::{Error, ErrorKind, Result, Row, SiteId};
+use atoll_model::{Conflict, Error, ErrorKind, Result, Row, SiteId, Table};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::ops::Bound;
@@ -77,8 +77,14 @@ impl LeaderlessCopy {
     ///
     /// # Errors
     /// Those of writing.
-    pub fn redefine(&self, txn: &Txn) -> Result<()> {
-        txn.put(&self.space, &self.key(SHAPE, &[]), &encode(&Shape::of(self.codec.table()))?)
+    pub async fn redefine(&self, txn: &Txn, wait: LockWait, before: &Table) -> Result<()> {
+        let table = self.codec.table();
+        let has_siblings = table.leaderless().is_some_and(|options| options.conflict == Conflict::Vector);
+        let names = |table: &Table| table.columns.iter().map(|c| (c.id, c.name.clone())).collect::<Vec<_>>();
+        if has_siblings && names(table) != names(before) {
+            self.renew_siblings(txn, wait).await?;
+        }
+        txn.put(&self.space, &self.key(SHAPE, &[]), &encode(&Shape::of(table))?)
     }
 
     fn check_shape(&self, view: &View, other: Shape) -> Result<()> {

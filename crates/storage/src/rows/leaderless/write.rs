@@ -3,7 +3,7 @@
 //! Invariant: a row is stored as its new version shows it, which may differ from what was given: sets are in order, and there are no siblings.
 
 use super::requests::Increments;
-use super::{Before, LOG, LeaderlessCopy};
+use super::{Before, Encoded, LOG, LeaderlessCopy, VERSIONS, decode, prefixed};
 use crate::kv::{LockMode, LockWait, Txn};
 use crate::rows::write::PREFIX;
 use crate::rows::{Change, TableCodec};
@@ -79,6 +79,22 @@ impl LeaderlessCopy {
             increments.extend(added.into_iter().filter(|_| request.is_some()).map(|added| (key.clone(), added)));
         }
         request.map_or(Ok(()), |request| self.note_request(txn, request, last, increments))
+    }
+
+    /// Stores the rows again that show siblings, as these name the table's columns.
+    pub(super) async fn renew_siblings(&self, txn: &Txn, wait: LockWait) -> Result<()> {
+        for entry in prefixed(&self.view(), &self.key(VERSIONS, &[])) {
+            let (key, stored) = entry?;
+            if !decode::<Encoded>(stored.payload())?.has_conflict() {
+                continue;
+            }
+            if !self.lock(txn, &key[PREFIX..], wait).await? {
+                return Err(self.codec.not_available());
+            }
+            let (version, old) = self.version(txn, &key[PREFIX..])?;
+            self.show(txn, old, version.shown(self.rules()?)).await?;
+        }
+        Ok(())
     }
 
     /// Takes the lock that writers share, and that keeps the copy from being cleared under them.

@@ -139,6 +139,10 @@ pub fn story(bed: &Bed, cue: &Cue, Rule(table, outcomes): &Rule) {
              FROM {table} WHERE atoll_siblings IS NOT NULL ORDER BY id"
         );
         bed.ends_with(table, &sql, &siblings);
+        // They have the columns that the table has.
+        bed.run(1, &format!("ALTER TABLE {table} RENAME COLUMN a TO z"));
+        bed.ends_with(table, &sql.replace("'a'", "'z'"), &siblings);
+        bed.run(1, &format!("ALTER TABLE {table} RENAME COLUMN z TO a"));
         // Also a write that keeps the shown row as it is has chosen.
         bed.run(2, &format!("UPDATE {table} SET a = a WHERE id < 20; DELETE FROM {table} WHERE id >= 20"));
         bed.ends_with(table, &sql, &NOTHING);
