@@ -108,7 +108,7 @@ fn check(holds: bool, what: impl FnOnce() -> String) -> Result<()> {
 }
 
 /// `(k, v)` with an index on `v`, and with `crdt` the counter `n`.
-fn table(conflict: Conflict) -> Result<Arc<Table>> {
+pub(super) fn table(conflict: Conflict) -> Result<Arc<Table>> {
     let column = |name: &str, merge| {
         let (name, missing) = (name.to_owned(), Value::Null);
         NewColumn { name, ty: SqlType::Int8, not_null: true, default: None, missing, identity: None, merge }

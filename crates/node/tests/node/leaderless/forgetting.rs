@@ -1,0 +1,104 @@
+//! What seeded schedules do not reach, as their steps come one after the other and their store stays open: a write while tombstones go, and a restart.
+
+use super::world::table;
+use atoll_adapters::site::embedded::EmbeddedEngine;
+use atoll_model::leaderless::{Asked, Clock, Forget, Head, Piece};
+use atoll_model::{Conflict, Error, ErrorKind, ParticipantId, Result, Row, SiteId, Value};
+use atoll_ports::leaderless::LeaderlessStore as _;
+use atoll_ports::site::{BranchOptions, LockMode, LockWait, Replica, RowChange};
+use atoll_storage::{Store, StoreOptions};
+use futures::FutureExt as _;
+use std::ops::Range;
+use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+
+/// Two copies in one store.
+struct Copies {
+    engine: Arc<EmbeddedEngine>,
+    here: Replica,
+    there: Replica,
+}
+
+fn row(key: i64) -> Row {
+    vec![Value::Int8(key), Value::Int8(0)]
+}
+
+fn directory() -> Result<tempfile::TempDir> {
+    tempfile::tempdir().map_err(|error| Error::internal(error.to_string()))
+}
+
+impl Copies {
+    fn open(directory: &Path) -> Result<Copies> {
+        let (store, table) = (Store::open(directory, StoreOptions::default())?, table(Conflict::Lww)?);
+        let at = |site| Replica { site: SiteId(site), fragment: table.fragments[0].id, table: table.clone() };
+        Ok(Copies { engine: EmbeddedEngine::new(Arc::new(store), ParticipantId(0), 0)?, here: at(1), there: at(2) })
+    }
+
+    async fn write(&self, at: &Replica, keys: Range<i64>, change: fn(Row) -> RowChange) -> Result<()> {
+        let branch = self.engine.site(at.site)?.begin(BranchOptions::default()).await?;
+        let locked: Vec<_> = keys.clone().map(|key| vec![Value::Int8(key)]).collect();
+        branch.lock(at, &locked, LockMode::Exclusive, LockWait::Wait).await?;
+        branch.apply(at, keys.map(row).map(change).collect()).await?;
+        branch.commit().await.map(drop)
+    }
+
+    /// Lets go of all tombstones that are here now.
+    fn all_tombstones(&self) -> Result<Forget> {
+        let (standing, now) = self.engine.standing(&self.here)?;
+        Ok(Forget { deletions: Some((now, standing.clock)), ..Forget::default() })
+    }
+
+    /// All that a copy has now, to arrive at any time.
+    fn send(&self, from: &Replica) -> Result<(Head, Piece)> {
+        let transfer = self.engine.send(from, &Asked::Since(Clock::default()))?;
+        let (head, pieces) = transfer.ok_or_else(|| Error::internal("no transfer"))?;
+        let items = pieces.collect::<Result<Vec<Piece>>>()?.into_iter().flat_map(|piece| piece.items).collect();
+        Ok((head, Piece { items, is_last: true }))
+    }
+
+    async fn merge(&self, at: &Replica, (head, piece): (Head, Piece)) -> Result<()> {
+        self.engine.merge(at, &Asked::Since(Clock::default()), &head, piece).await
+    }
+}
+
+#[tokio::test]
+async fn a_tombstone_stays_that_was_made_anew_after_it_was_seen() -> Result<()> {
+    // More than go in one commit.
+    const ROWS: i64 = 10_000;
+    let directory = directory()?;
+    let copies = Copies::open(directory.path())?;
+    let (here, changes) = (&copies.here, [RowChange::Insert, RowChange::Delete]);
+    for change in changes {
+        copies.write(here, 0..ROWS, change).await?;
+    }
+    let forget = copies.all_tombstones()?;
+    let mut forgetting = pin!(copies.engine.forget(here, &forget));
+    assert!(forgetting.as_mut().now_or_never().is_none(), "it waits for a commit");
+    for change in changes {
+        copies.write(here, ROWS - 1..ROWS, change).await?;
+    }
+    forgetting.await?;
+    assert_eq!(copies.engine.tombstones(here)?, 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_late_transfer_brings_no_row_back_after_a_restart() -> Result<()> {
+    let directory = directory()?;
+    let copies = Copies::open(directory.path())?;
+    copies.write(&copies.there, 0..1, RowChange::Insert).await?;
+    let late = copies.send(&copies.there)?;
+    copies.merge(&copies.here, late.clone()).await?;
+    copies.write(&copies.here, 0..1, RowChange::Delete).await?;
+    copies.engine.forget(&copies.here, &copies.all_tombstones()?).await?;
+    drop(copies);
+
+    let copies = Copies::open(directory.path())?;
+    let here = &copies.here;
+    assert_eq!(copies.engine.tombstones(here)?, 0);
+    assert!(copies.engine.standing(here)?.0.forgotten > 0, "the next INSERT has to be above the deletion");
+    assert_eq!(copies.merge(here, late).await.map_err(|error| error.kind()), Err(ErrorKind::SerializationFailure));
+    assert_eq!(copies.engine.site(here.site)?.read(here, &[Value::Int8(0)], &[]).await?, None);
+    Ok(())
+}
