@@ -261,6 +261,11 @@ impl Binder<'_> {
             _ => Kind::Ddl,
         };
         let count = declared.len().max(inferred.keys().last().map_or(0, |n| n + 1)).max(highest(&statement));
+        if let Statement::Sql(ast) = statement.as_ref()
+            && inferred.len() < count
+        {
+            describe::counts_of_rows(ast, &mut inferred);
+        }
         if count > MAX_PARAMETERS {
             return Err(Error::new(ErrorKind::ProgramLimit, format!("more than {MAX_PARAMETERS} parameters")));
         }

@@ -18,7 +18,7 @@ use datafusion::logical_expr::{
     ColumnarValue, EmptyRelation, Expr as Planned, ExprSchemable, FetchType, Limit, LogicalPlan,
 };
 use datafusion::physical_expr::create_physical_expr;
-use datafusion::sql::sqlparser::ast::{Expr, Statement as Ast};
+use datafusion::sql::sqlparser::ast::{Expr, LimitClause, Query, Statement as Ast, Visitor};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -95,6 +95,25 @@ pub(super) fn casts_of_parameters(ast: &Ast, inferred: &mut BTreeMap<usize, SqlT
         }
         ControlFlow::Continue(())
     });
+}
+
+/// In `LIMIT $n`, `OFFSET $n` and `FETCH FIRST $n ROWS` it is a `bigint`.
+pub(super) fn counts_of_rows(ast: &Ast, inferred: &mut BTreeMap<usize, SqlType>) {
+    struct Finder<'a>(&'a mut BTreeMap<usize, SqlType>);
+    impl Visitor for Finder<'_> {
+        type Break = ();
+        fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<()> {
+            let mut counts = vec![query.fetch.as_ref().and_then(|fetch| fetch.quantity.as_ref())];
+            if let Some(LimitClause::LimitOffset { limit, offset, .. }) = &query.limit_clause {
+                counts.extend([limit.as_ref(), offset.as_ref().map(|offset| &offset.value)]);
+            }
+            for at in counts.into_iter().flatten().filter_map(params::placeholder) {
+                self.0.entry(at).or_insert(SqlType::Int8);
+            }
+            ControlFlow::Continue(())
+        }
+    }
+    let _ = syntax::visit(ast, &mut Finder(inferred));
 }
 
 /// Parameters, from 0, that are cast to `oid[]`: drivers look types up by them.

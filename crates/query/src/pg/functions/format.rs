@@ -408,13 +408,14 @@ pub fn read_moment(input: &str, pattern: &str) -> Result<i64> {
 /// `NotSupported`.
 pub fn write_number(number: &str, pattern: &str) -> Result<String> {
     let upper = pattern.to_ascii_uppercase();
+    let unsupported = || Error::unsupported(format!("number format \"{pattern}\" is not supported"));
     let (mut fill, mut rest) = (true, upper.as_str());
     let mut tokens = vec![];
     while !rest.is_empty() {
         let token = ["FM", "MI", "PL", "SG", "PR", "9", "0", ".", ",", "D", "G", "S", "L", " "]
             .into_iter()
             .find(|t| rest.starts_with(*t))
-            .ok_or_else(|| Error::unsupported(format!("number format \"{pattern}\" is not supported")))?;
+            .ok_or_else(unsupported)?;
         rest = &rest[token.len()..];
         if token == "FM" {
             fill = false;
@@ -435,6 +436,11 @@ pub fn write_number(number: &str, pattern: &str) -> Result<String> {
     let (int, frac) = digits.split_at(digits.len() - places);
     let int = int.trim_start_matches('0');
     let overflow = int.len() > whole;
+    // PostgreSQL ends at a point without digits behind it, and in the middle of a pair of signs.
+    if point.is_some_and(|point| places == 0 && point + 1 < tokens.len()) {
+        return Err(unsupported());
+    }
+    let shows_point = places > 0 || whole == 0 || overflow;
     let negative = plain < 0.0 && (scaled != 0 || overflow);
     let signed = tokens.iter().any(|t| matches!(*t, "S" | "MI" | "PL" | "SG" | "PR"));
     let zero_at = tokens[..point.unwrap_or(tokens.len())].iter().filter(|t| is_digit(t)).position(|t| *t == "0");
@@ -502,7 +508,7 @@ pub fn write_number(number: &str, pattern: &str) -> Result<String> {
                     pending_sign = false;
                 }
                 after_point = true;
-                out.push('.');
+                out.extend(shows_point.then_some('.'));
             }
             "," | "G" => {
                 if begun {

@@ -424,7 +424,17 @@ pub(super) fn functions() -> Vec<Scalar> {
             Value::Numeric(_, s) => Ok(Value::Int4(i32::from(*s))),
             _ => Ok(Value::Int4(0)),
         }),
-        Scalar::new("trim_scale", 1..=1, SqlType::Numeric(None), |_, args| Ok(args[0].clone()))
-            .returning(|types| Ok(types.first().cloned().unwrap_or(SqlType::Numeric(None)))),
+        Scalar::new("trim_scale", 1..=1, SqlType::Numeric(None), |call, args| match &args[0] {
+            Value::Numeric(unscaled, own) => {
+                let scale = scale_of(call.result);
+                fit(rescale(*unscaled, *own, scale)).map(|unscaled| Value::Numeric(unscaled, scale))
+            }
+            other => Ok(other.clone()),
+        })
+        // Only a numeric without scale is written without zeros at its end; it cannot hold what is finer.
+        .returning(|types| {
+            let fits = |ty: &SqlType| (1..=atoll_model::UNCONSTRAINED_SCALE).contains(&scale_of(ty));
+            Ok(types.first().filter(|ty| !fits(ty)).cloned().unwrap_or(SqlType::Numeric(None)))
+        }),
     ]
 }

@@ -89,7 +89,7 @@ pub(super) fn respell(tokens: &mut Vec<TokenWithSpan>) -> Vec<(Location, Overrid
     let mut found = vec![];
     let concerned = tokens.iter().any(|t| {
         matches!(&t.token, Token::Word(w)
-            if matches!(w.keyword, Keyword::KEY | Keyword::SEQUENCE | Keyword::IDENTITY | Keyword::FOR | Keyword::FETCH | Keyword::TABLE)
+            if matches!(w.keyword, Keyword::KEY | Keyword::SEQUENCE | Keyword::IDENTITY | Keyword::FOR | Keyword::FETCH | Keyword::TABLE | Keyword::ABORT)
                 || is(&t.token, "OVERRIDING"))
     });
     if !concerned {
@@ -111,10 +111,13 @@ pub(super) fn respell(tokens: &mut Vec<TokenWithSpan>) -> Vec<(Location, Overrid
             tokens.drain(at + 1..at + 2);
         }
         let next = |n: usize, word: &str| tokens.get(at + n).is_some_and(|t| is(&t.token, word));
+        let begins_statement = at == 0 || tokens[at - 1].token == Token::SemiColon;
         if next(0, "FOR") && (next(1, "UPDATE") || next(1, "SHARE")) {
             lock_clause(tokens, at);
-        } else if next(0, "FETCH") && (at == 0 || tokens[at - 1].token == Token::SemiColon) {
+        } else if next(0, "FETCH") && begins_statement {
             fetch(tokens, at);
+        } else if next(0, "ABORT") && begins_statement && !next(1, "TO") && !next(2, "TO") && !next(1, "PREPARED") {
+            tokens[at].token = Token::make_keyword("ROLLBACK");
         } else if next(0, "TABLE") && names_a_table(tokens.get(at + 1)) && begins_query(&tokens[..at]) {
             table_query(tokens, at);
         } else if next(0, "IDENTITY") && tokens.get(at + 1).is_some_and(|t| t.token == Token::LParen) {
@@ -243,19 +246,22 @@ fn table_query(tokens: &mut Vec<TokenWithSpan>, at: usize) {
     tokens.splice(at..=at, words.map(|token| TokenWithSpan { token, span }));
 }
 
-/// `FETCH c` and `FETCH 3 c`: sqlparser needs a direction, and FROM.
+/// `FETCH c`, `FETCH FROM c` and `FETCH 3 c`: sqlparser needs a direction, and FROM.
 fn fetch(tokens: &mut Vec<TokenWithSpan>, at: usize) {
     let end = tokens[at..].iter().position(|t| matches!(t.token, Token::SemiColon | Token::EOF));
     let end = end.map_or(tokens.len(), |n| at + n);
-    if end < at + 2 || is(&tokens[end - 2].token, "FROM") || is(&tokens[end - 2].token, "IN") {
+    if end < at + 2 {
         return;
     }
-    let made = |word: &str| TokenWithSpan { token: Token::make_keyword(word), span: tokens[end - 1].span };
-    let mut words = vec![made("FROM")];
-    if end == at + 2 {
-        words.insert(0, made("NEXT"));
+    let span = tokens[end - 1].span;
+    let made = |word: &str| TokenWithSpan { token: Token::make_keyword(word), span };
+    let is_from = |token: &TokenWithSpan| is(&token.token, "FROM") || is(&token.token, "IN");
+    if !is_from(&tokens[end - 2]) {
+        tokens.insert(end - 1, made("FROM"));
     }
-    tokens.splice(end - 1..end - 1, words);
+    if is_from(&tokens[at + 1]) {
+        tokens.insert(at + 1, made("NEXT"));
+    }
 }
 
 /// The place of a sequence's option in sqlparser's order.
