@@ -1,8 +1,9 @@
-//! What seeded schedules do not reach, as their steps come one after the other and their store stays open: a write while tombstones go, and a restart.
+//! What seeded schedules do not reach, which have one step at a time, one clock and a store that stays open: tombstones that go beside a writer,
+//! before a restart, or before their time.
 
 use super::world::table;
 use atoll_adapters::site::embedded::EmbeddedEngine;
-use atoll_model::leaderless::{Asked, Clock, Forget, Head, Piece};
+use atoll_model::leaderless::{Asked, Clock, Forget, Head, Piece, Rules, Version, Writer};
 use atoll_model::{Conflict, Error, ErrorKind, ParticipantId, Result, Row, SiteId, Value};
 use atoll_ports::leaderless::LeaderlessStore as _;
 use atoll_ports::site::{BranchOptions, LockMode, LockWait, Replica, RowChange};
@@ -97,8 +98,30 @@ async fn a_late_transfer_brings_no_row_back_after_a_restart() -> Result<()> {
     let copies = Copies::open(directory.path())?;
     let here = &copies.here;
     assert_eq!(copies.engine.tombstones(here)?, 0);
-    assert!(copies.engine.standing(here)?.0.forgotten > 0, "the next INSERT has to be above the deletion");
     assert_eq!(copies.merge(here, late).await.map_err(|error| error.kind()), Err(ErrorKind::SerializationFailure));
     assert_eq!(copies.engine.site(here.site)?.read(here, &[Value::Int8(0)], &[]).await?, None);
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_insert_wins_over_a_forgotten_deletion_from_a_clock_that_is_ahead() -> Result<()> {
+    let directory = directory()?;
+    let copies = Copies::open(directory.path())?;
+    let Copies { engine, here, there } = &copies;
+    copies.write(there, 0..1, RowChange::Insert).await?;
+    let (mut ahead, mut deletion) = (copies.send(there)?, Version::default());
+    let (rules, hour) = (Rules::of(&there.table).ok_or_else(|| Error::internal("no rules"))?, 3_600_000_000);
+    deletion.write(rules, Writer { site: there.site, now: engine.standing(there)?.1 + hour, forgotten: 0 }, None)?;
+    // A deletion has no row, so this is its stored form.
+    ahead.1.items[0].state = postcard::to_extend(&deletion, vec![]).map_err(|e| Error::internal(e.to_string()))?;
+    for at in [here, there] {
+        copies.merge(at, ahead.clone()).await?;
+    }
+    engine.forget(here, &copies.all_tombstones()?).await?;
+    assert_eq!((engine.tombstones(here)?, engine.tombstones(there)?), (0, 1));
+
+    copies.write(here, 0..1, RowChange::Insert).await?;
+    copies.merge(there, copies.send(here)?).await?;
+    assert_eq!(engine.site(there.site)?.read(there, &[Value::Int8(0)], &[1]).await?.map(|row| row.len()), Some(2));
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Copies of a leaderless table in a real store, driven by the protocol's decisions through seeded schedules: what they hear comes late, twice or never; transfers are
 //! cut into single rows, held up and broken off; disks are lost; requests are tried again elsewhere.
 //!
-//! At every step no clock covers a write that its copy does not know. In the end all copies are equal and have forgotten all tombstones; each value is shown, or was
+//! At every step a copy knows all writes that its clock covers, and none beyond its horizon. In the end all copies are equal and have forgotten all tombstones; each value is shown, or was
 //! overwritten by a write that knew it, or is listed as lost; none is shown that such a write has overwritten; counters are exact.
 //!
 //! `ATOLL_LEADERLESS_SEEDS` says how many schedules are tried.

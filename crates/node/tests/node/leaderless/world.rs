@@ -189,7 +189,10 @@ impl World {
     }
 
     fn check_clock(&self, at: usize) -> Result<()> {
-        let (clock, knows) = (self.standing(at)?.clock, &self.copies[at].knows);
+        let (Standing { clock, horizon, .. }, knows) = (self.standing(at)?, &self.copies[at].knows);
+        let is_beyond = |write: &Write| write.position > horizon.get(site(write.site));
+        let shows_more = knows.iter().any(|number| is_beyond(&self.writes[*number]));
+        check(!shows_more, || format!("copy {at} has a write beyond its horizon"))?;
         let is_covered = |(_, write): &(usize, &Write)| write.position <= clock.get(site(write.site));
         let lacking = self.writes.iter().enumerate().filter(is_covered).find(|(number, _)| !knows.contains(number));
         check(lacking.is_none(), || format!("the clock of copy {at} covers a write that it lacks"))
