@@ -50,9 +50,9 @@ impl Copies {
         Ok(Forget { deletions: Some((now, standing.clock)), ..Forget::default() })
     }
 
-    /// All that a copy has now, to arrive at any time.
-    fn send(&self, from: &Replica) -> Result<(Head, Piece)> {
-        let transfer = self.engine.send(from, &Asked::Since(Clock::default()))?;
+    /// What one copy lacks of the other now, to arrive at any time.
+    fn send(&self, from: &Replica, to: &Replica) -> Result<(Head, Piece)> {
+        let transfer = self.engine.send(from, &Asked::Since(self.engine.standing(to)?.0.clock))?;
         let (head, pieces) = transfer.ok_or_else(|| Error::internal("no transfer"))?;
         let items = pieces.collect::<Result<Vec<Piece>>>()?.into_iter().flat_map(|piece| piece.items).collect();
         Ok((head, Piece { items, is_last: true }))
@@ -89,7 +89,7 @@ async fn a_late_transfer_brings_no_row_back_after_a_restart() -> Result<()> {
     let directory = directory()?;
     let copies = Copies::open(directory.path())?;
     copies.write(&copies.there, 0..1, RowChange::Insert).await?;
-    let late = copies.send(&copies.there)?;
+    let late = copies.send(&copies.there, &copies.here)?;
     copies.merge(&copies.here, late.clone()).await?;
     copies.write(&copies.here, 0..1, RowChange::Delete).await?;
     copies.engine.forget(&copies.here, &copies.all_tombstones()?).await?;
@@ -109,7 +109,7 @@ async fn an_insert_wins_over_a_forgotten_deletion_from_a_clock_that_is_ahead() -
     let copies = Copies::open(directory.path())?;
     let Copies { engine, here, there } = &copies;
     copies.write(there, 0..1, RowChange::Insert).await?;
-    let (mut ahead, mut deletion) = (copies.send(there)?, Version::default());
+    let (mut ahead, mut deletion) = (copies.send(there, here)?, Version::default());
     let (rules, hour) = (Rules::of(&there.table).ok_or_else(|| Error::internal("no rules"))?, 3_600_000_000);
     deletion.write(rules, Writer { site: there.site, now: engine.standing(there)?.1 + hour, forgotten: 0 }, None)?;
     // A deletion has no row, so this is its stored form.
@@ -121,7 +121,7 @@ async fn an_insert_wins_over_a_forgotten_deletion_from_a_clock_that_is_ahead() -
     assert_eq!((engine.tombstones(here)?, engine.tombstones(there)?), (0, 1));
 
     copies.write(here, 0..1, RowChange::Insert).await?;
-    copies.merge(there, copies.send(here)?).await?;
+    copies.merge(there, copies.send(here, there)?).await?;
     assert_eq!(engine.site(there.site)?.read(there, &[Value::Int8(0)], &[1]).await?.map(|row| row.len()), Some(2));
     Ok(())
 }
