@@ -7,6 +7,7 @@
 //! Invariant: every row that is returned is locked, in every table that the clause means.
 
 use super::context::StatementContext;
+use super::wildcards::expand_wildcards;
 use crate::dml::{self, params};
 use crate::syntax::{self, fold};
 use atoll_model::{Catalog, Error, ErrorKind, Fragmentation, Result, Row, SqlType, Table, Value};
@@ -14,8 +15,7 @@ use atoll_ports::cluster::FragmentRef;
 use atoll_ports::site::{LockMode, LockWait};
 use datafusion::sql::sqlparser::ast::{
     Expr, GroupByExpr, Ident, LimitClause, LockClause, LockType, NonBlock, ObjectName, Query, Select, SelectItem,
-    SelectItemQualifiedWildcardKind, SetExpr, Statement as Ast, TableFactor, TableWithJoins, Value as Literal, Visit,
-    Visitor, VisitorMut, WildcardAdditionalOptions,
+    SetExpr, Statement as Ast, TableFactor, TableWithJoins, Value as Literal, Visit, Visitor, VisitorMut,
 };
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -534,71 +534,4 @@ impl Window {
 fn limit_clause(limit: u64) -> LimitClause {
     let limit = Some(Expr::Value(Literal::Number(limit.to_string(), false).into()));
     LimitClause::LimitOffset { limit, offset: None, limit_by: vec![] }
-}
-
-/// Replaces `*` by the columns that it means: where hidden columns can be seen, it would mean them too.
-fn expand_wildcards(catalog: &Catalog, select: &mut Select) -> Result<()> {
-    let refuse = || {
-        Err(Error::unsupported("FOR UPDATE with * over anything but tables, one of which has no primary key")
-            .hint("Name the columns."))
-    };
-    let mut factors = vec![];
-    for from in &select.from {
-        if !from.joins.iter().all(on_condition) {
-            return refuse();
-        }
-        collect(from, &mut factors);
-    }
-    let mut tables = vec![];
-    for factor in &factors {
-        let TableFactor::Table { name, args: None, .. } = factor else {
-            // What a subquery calls * would show hidden columns as well.
-            return refuse();
-        };
-        let table = super::names::relation(name).ok().and_then(|n| catalog.table(&n).cloned());
-        let (Some(table), Some(alias)) = (table, alias_of(factor)) else { return refuse() };
-        tables.push((alias, table));
-    }
-    let all = |alias: &str, table: &Table| -> Vec<SelectItem> {
-        let visible = table.columns.iter().filter(|c| !c.hidden);
-        visible
-            .map(|c| {
-                SelectItem::UnnamedExpr(Expr::CompoundIdentifier(vec![
-                    Ident::with_quote('"', alias),
-                    Ident::with_quote('"', &c.name),
-                ]))
-            })
-            .collect()
-    };
-    let mut items = vec![];
-    for item in std::mem::take(&mut select.projection) {
-        match &item {
-            SelectItem::Wildcard(options) if plain(options) => {
-                tables.iter().for_each(|(alias, table)| items.append(&mut all(alias, table)));
-            }
-            SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(ObjectName(parts)), options)
-                if plain(options) =>
-            {
-                let name = parts.last().and_then(|p| p.as_ident()).map(fold);
-                let Some((alias, table)) = tables.iter().find(|(alias, _)| Some(alias) == name.as_ref()) else {
-                    return refuse();
-                };
-                items.append(&mut all(alias, table));
-            }
-            SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..) => return refuse(),
-            _ => items.push(item),
-        }
-    }
-    select.projection = items;
-    Ok(())
-}
-
-fn plain(options: &WildcardAdditionalOptions) -> bool {
-    options.to_string().is_empty()
-}
-
-/// Whether a join keeps all columns of both sides: `USING` and `NATURAL` merge some.
-fn on_condition(join: &datafusion::sql::sqlparser::ast::Join) -> bool {
-    let text = join.to_string();
-    !text.contains(" USING") && !text.contains("NATURAL")
 }
