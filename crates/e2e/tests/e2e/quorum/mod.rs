@@ -43,6 +43,16 @@ fn findings(client: &mut Client) -> Vec<String> {
     rows(client, "VERIFY ALL").into_iter().filter(|row| !row.contains(",summary,")).collect()
 }
 
+/// The same, once all sites answer: one that is back for its group may still be taken to be down by itself.
+fn findings_at_all_sites(client: &mut Client) -> Vec<String> {
+    let mut found = vec![];
+    until(false, || {
+        found = findings(client);
+        found.iter().any(|row| row.contains(",unavailable,"))
+    });
+    found
+}
+
 /// A case, with its name.
 type Case = (&'static str, fn(&mut Bed));
 
@@ -140,13 +150,7 @@ impl<'a> Bed<'a> {
     #[track_caller]
     fn settle(&mut self) {
         until(NOTHING, || self.rows(UNWELL));
-        let mut found = vec![];
-        // After a member's restart, VERIFY may still meet a connection from before.
-        until(false, || {
-            found = findings(&mut self.client);
-            found.iter().any(|row| row.contains(",unavailable,"))
-        });
-        assert_eq!(found, NOTHING);
+        assert_eq!(findings_at_all_sites(&mut self.client), NOTHING);
     }
 
     /// Has clients write `entries` and `counter`, at first at a site, while something happens. What they were told has to hold afterwards.

@@ -3,7 +3,7 @@
 //!
 //! `ATOLL_QUORUM_ROUNDS` says how many rounds, by default each fault once; `ATOLL_QUORUM_SEED` repeats the choices (not the moments).
 
-use super::{NOTHING, UNWELL, findings, until};
+use super::{NOTHING, UNWELL, findings_at_all_sites, until};
 use atoll_e2e::asking::{connect, rows, run};
 use atoll_e2e::bank::{self, Teller};
 use atoll_e2e::cluster::Cluster;
@@ -264,7 +264,7 @@ fn rounds(stage: &dyn Stage) {
     wrong.extend(Inserter::audit(&mut client, &inserters));
     wrong.extend(bank::audit(&mut client, &tellers).expect("the bank answers"));
     wrong.extend(accountant.torn);
-    wrong.extend(findings(&mut client));
+    wrong.extend(findings_at_all_sites(&mut client));
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 

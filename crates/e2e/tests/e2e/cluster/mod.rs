@@ -2,6 +2,8 @@
 //!
 //! `ATOLL_CLUSTER_SECONDS` bounds the time of the test that kills nodes, `ATOLL_CLUSTER_SEED` repeats its choices (not the moments).
 
+mod deadlocks;
+
 use atoll_e2e::bank::{TOTAL, Teller, open_at_nodes, settle};
 use atoll_e2e::budget;
 use atoll_e2e::cluster::Cluster;
@@ -282,54 +284,6 @@ fn no_update_is_lost_between_copies() -> TestResult {
     let counted = client.query("SELECT min(n) || ' ' || max(n) FROM counters")?;
     let all: usize = done.iter().sum();
     assert_eq!(counted.scalar(), Some(format!("{all} {all}").as_str()), "{done:?}");
-    Ok(())
-}
-
-/// Two nodes each run a transaction of two statements; neither begins the second before both have done the first. How each ended: `None`, or its SQLSTATE.
-fn at_cross_purposes(cluster: &Cluster, statements: [[&str; 2]; 2]) -> Vec<Option<String>> {
-    let (barrier, began) = (std::sync::Barrier::new(2), Instant::now());
-    let run = |node: usize, [first, second]: [&str; 2]| {
-        let mut client = cluster.node(node).connect()?;
-        client.query("BEGIN")?;
-        let done = client.query(first);
-        barrier.wait();
-        done?;
-        client.query(second)?;
-        client.query("COMMIT")
-    };
-    let ended = std::thread::scope(|scope| {
-        let both = [(1, statements[0]), (2, statements[1])].map(|(node, both)| scope.spawn(move || run(node, both)));
-        both.map(|thread| thread.join().expect("a client does not panic"))
-    });
-    let sqlstate = |error: atoll_e2e::wire::Error| error.sqlstate().unwrap_or("lost").to_owned();
-    let ended = ended.into_iter().map(|ended| ended.err().map(sqlstate)).collect();
-    println!("{statements:?}: {ended:?} after {:?}", began.elapsed());
-    ended
-}
-
-/// Two transactions of different nodes wait for each other, at rows of a third place and a fourth, and at tables: one of them gives up soon.
-#[test]
-fn a_deadlock_between_nodes_ends() -> TestResult {
-    let cluster = Cluster::start(3);
-    let mut client = cluster.node(3).connect()?;
-    for (table, node) in [("a", 1), ("b", 3)] {
-        let site = client.query(&format!("SELECT name FROM atoll.sites WHERE node = {node}"))?;
-        let site = site.scalar().ok_or("a node without a site")?.to_owned();
-        client.query(&format!("CREATE TABLE {table} (id int PRIMARY KEY, n int) WITH (sites = '{site}')"))?;
-        client.query(&format!("INSERT INTO {table} VALUES (1, 0)"))?;
-    }
-    let [a, b] = ["UPDATE a SET n = n + 1", "UPDATE b SET n = n + 1"];
-    let [alter_a, alter_b] = ["ALTER TABLE a ADD COLUMN x int", "ALTER TABLE b ADD COLUMN x int"];
-    let mut updates = 0;
-    for statements in [[[a, b], [b, a]], [[a, alter_b], [b, alter_a]], [[a, "ALTER TABLE b ADD COLUMN y int"], [b, a]]]
-    {
-        let ended = at_cross_purposes(&cluster, statements);
-        assert_eq!(ended.iter().flatten().collect::<Vec<_>>(), ["40P01"], "{statements:?}");
-        let committed = statements.iter().zip(&ended).filter(|(_, ended)| ended.is_none()).flat_map(|(both, _)| both);
-        updates += committed.filter(|sql| sql.starts_with("UPDATE")).count();
-    }
-    let sum = client.query("SELECT a.n + b.n FROM a, b")?;
-    assert_eq!(sum.scalar(), Some(updates.to_string().as_str()));
     Ok(())
 }
 
