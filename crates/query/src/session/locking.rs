@@ -14,8 +14,8 @@ use atoll_model::{Catalog, Error, ErrorKind, Fragmentation, Result, Row, SqlType
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::site::{LockMode, LockWait};
 use datafusion::sql::sqlparser::ast::{
-    Expr, GroupByExpr, Ident, LimitClause, LockClause, LockType, NonBlock, ObjectName, Query, Select, SelectItem,
-    SetExpr, Statement as Ast, TableFactor, TableWithJoins, Value as Literal, Visit, Visitor, VisitorMut,
+    Expr, GroupByExpr, Ident, LimitClause, LockClause, LockType, NonBlock, Query, SelectItem, SetExpr,
+    Statement as Ast, TableFactor, TableWithJoins, Value as Literal, Visit, Visitor, VisitorMut,
 };
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

@@ -56,7 +56,6 @@ pub(crate) use tallies::StatementTotals;
 pub(crate) use tally::Totals;
 
 use crate::dml;
-use crate::keyed;
 use crate::pg::parse::{self, Statement};
 use crate::privileges::{Authority, Identity};
 use async_trait::async_trait;
@@ -66,16 +65,15 @@ use atoll_ports::session::{
     Canceller, Execution, KeptAnswer, Notice, Parsed, Prepared, RequestKey, ResultColumn, Session, TransactionStatus,
     Usage,
 };
-use atoll_ports::site::{BranchOptions, Isolation, ReadConsistency};
+use atoll_ports::site::{BranchOptions, ReadConsistency};
 use bound::{Bound, Kind};
 use constants::Instance;
 use context::{SequenceValues, StatementContext};
-use datafusion::sql::sqlparser::ast::Statement as Ast;
 use listed::Named;
 use parking_lot::Mutex;
 use settings::Settings;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use transaction::Current;
 
 /// One client's session.
