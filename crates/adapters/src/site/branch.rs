@@ -93,17 +93,24 @@ impl<L, R: Default> State<L, R> {
     }
 
     /// This is the reading transaction.
-    pub(super) fn read_in(&mut self, link: Arc<L>) -> Arc<L> {
-        self.phase = Phase::Reading;
-        self.link.insert(link).clone()
+    pub(super) fn read_in(&mut self, link: Arc<L>) -> Result<Arc<L>> {
+        self.go_on_in(Phase::Reading, link)
     }
 
     /// This is the transaction for everything, which has just begun.
-    pub(super) fn write_in(&mut self, link: Arc<L>) -> Arc<L> {
-        self.phase = Phase::Writing;
+    pub(super) fn write_in(&mut self, link: Arc<L>) -> Result<Arc<L>> {
         self.back_to = None;
         self.savepoints.iter_mut().for_each(|savepoint| savepoint.sent = false);
-        self.link.insert(link).clone()
+        self.go_on_in(Phase::Writing, link)
+    }
+
+    /// The branch may have been rolled back while the connection was waited for. Nobody would end this transaction then.
+    fn go_on_in(&mut self, phase: Phase, link: Arc<L>) -> Result<Arc<L>> {
+        if self.ended {
+            return Err(ended());
+        }
+        self.phase = phase;
+        Ok(self.link.insert(link).clone())
     }
 
     /// The transaction for everything, once there is one.

@@ -140,6 +140,8 @@ pub async fn nothing_follows_a_rollback(world: &World) -> TestResult {
         branch.rollback();
         call.await;
         assert_eq!(world.rows(&at).await?, Vec::<Row>::new(), "after {steps} steps");
+        // Nor has it kept a lock.
+        world.here().begin(BranchOptions::default()).await?.apply(&at, vec![insert(1, "1@x", 2)]).await?;
     }
     Ok(())
 }

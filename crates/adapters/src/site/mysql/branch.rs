@@ -159,7 +159,7 @@ impl Inner {
             }
             _ => self.link(Kind::Reading, SNAPSHOT).await?,
         };
-        Ok(self.state.lock().read_in(link))
+        self.state.lock().read_in(link)
     }
 
     async fn link(&self, kind: Kind, begin: &str) -> Result<Arc<Link>> {
@@ -173,7 +173,7 @@ impl Inner {
             Some(link) => link,
             None => {
                 let link = self.begin_writing().await?;
-                self.state.lock().write_in(link)
+                self.state.lock().write_in(link)?
             }
         };
         let commands = self.state.lock().outstanding();

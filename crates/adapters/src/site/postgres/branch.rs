@@ -137,7 +137,7 @@ impl Inner {
             }
             _ => Arc::new(Link::begin(&self.site.pool, &begin).await?),
         };
-        Ok(self.state.lock().read_in(link))
+        self.state.lock().read_in(link)
     }
 
     async fn writing(&self) -> Result<Arc<Link>> {
@@ -149,7 +149,7 @@ impl Inner {
             (Phase::Writing, Some(link)) => link,
             (_, reading) => {
                 let link = self.begin_writing(reading).await?;
-                self.state.lock().write_in(link)
+                self.state.lock().write_in(link)?
             }
         };
         self.noting_failure(self.mark_savepoints(&link).await)?;

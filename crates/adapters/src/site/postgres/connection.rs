@@ -15,6 +15,7 @@ use super::pool::{Lease, Pool};
 use super::tls::Tls;
 use super::values::{Encoded, Parameter, param_type};
 use crate::site::branch::ended;
+use crate::site::name::SiteName;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
 use bytes::Bytes;
 use futures::future::{BoxFuture, MaybeDone, OptionFuture, Shared, join, maybe_done};
@@ -180,7 +181,7 @@ impl Link {
         let answer = self.connection().client.simple_query_raw(commands).now_or_never().and_then(Result::ok);
         let site = self.pool.site().clone();
         let begun = |answer: SimpleQueryStream| {
-            answer.try_for_each(|_| std::future::ready(Ok(()))).map(move |end| end.map_err(|e| site.error(&e)))
+            answer.try_for_each(|_| std::future::ready(Ok(()))).map(move |end| end.map_err(|e| not_begun(&site, &e)))
         };
         *self.begun.lock() = answer.map(|answer| begun(answer).boxed().shared());
         self.doubts.fetch_add(1, Ordering::Relaxed);
@@ -399,6 +400,18 @@ impl Link {
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move { tokio::time::timeout(CANCEL_TIMEOUT, cancel).await });
         }
+    }
+}
+
+/// Only a cancellation from outside fails a `BEGIN` so early that no transaction is open for what was sent behind it.
+fn not_begun(site: &SiteName, error: &tokio_postgres::Error) -> Error {
+    match site.error(error) {
+        error if error.kind() == ErrorKind::QueryCanceled => {
+            let message =
+                format!("BEGIN was cancelled at site \"{}\", so the next statement may be committed by itself", site.0);
+            Error::new(ErrorKind::StatementCompletionUnknown, message).hint("VERIFY compares copies.").indeterminate()
+        }
+        error => error,
     }
 }
 
