@@ -7,7 +7,7 @@ use super::{Before, Encoded, LOG, LeaderlessCopy, VERSIONS, decode, prefixed};
 use crate::kv::{LockMode, LockWait, Txn};
 use crate::rows::write::PREFIX;
 use crate::rows::{Change, TableCodec};
-use atoll_model::leaderless::{Dot, Kind};
+use atoll_model::leaderless::{Dot, Kind, Role};
 use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
 
 /// Bytes of a row at most: its version, with as many siblings as there may be copies that are cut off, has to fit into a message.
@@ -81,8 +81,12 @@ impl LeaderlessCopy {
         request.map_or(Ok(()), |request| self.note_request(txn, request, last, increments))
     }
 
-    /// Stores the rows again that show siblings, as these name the table's columns.
+    /// Stores the rows again that show siblings, as these name the table's columns. A void copy will get all rows anew.
     pub(super) async fn renew_siblings(&self, txn: &Txn, wait: LockWait) -> Result<()> {
+        self.lock_copy(txn, LockMode::Shared, wait).await?;
+        if self.standing()?.0.role == Role::Void {
+            return Ok(());
+        }
         for entry in prefixed(&self.view(), &self.key(VERSIONS, &[])) {
             let (key, stored) = entry?;
             if !decode::<Encoded>(stored.payload())?.has_conflict() {
