@@ -162,6 +162,16 @@ async function load(sql) {
   await sees('modulus 1, remainder 0', now);
   await act('Reset counters');
   await sees('RESET FRAGMENT STATISTICS', before);
+  for (let who = 200; who < 400; who++) await sql.query('INSERT INTO likes VALUES ($1, $2)', [HOSTILE, who]);
+  const dialog = page.getByRole('dialog');
+  await click('Split what is hot', now);
+  await click('Run', dialog);
+  await sees('whose rows SALT KEY can spread', dialog);
+  await click('Close', dialog);
+  await click('Salt a key', now);
+  await dialog.getByRole('textbox').fill(HOSTILE);
+  await confirm();
+  await sees('BUCKET 3 OF 4', now);
   await sql.query('DROP TABLE likes');
 }
 
