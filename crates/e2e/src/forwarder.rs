@@ -25,6 +25,7 @@ struct Way {
     /// Answers that are lost now and then: what they say, how many of a hundred, and what chooses them.
     lossy: Option<(&'static str, usize, Rng)>,
     swallowed: usize,
+    connections: usize,
     is_silent: bool,
     open: Vec<TcpStream>,
 }
@@ -37,7 +38,8 @@ impl Forwarder {
     pub fn to(target: SocketAddr) -> io::Result<Forwarder> {
         let listener = TcpListener::bind(loopback(0))?;
         let (target, open) = (Some(target), vec![]);
-        let way = Way { target, last: None, fatal: None, lossy: None, swallowed: 0, is_silent: false, open };
+        let way =
+            Way { target, last: None, fatal: None, lossy: None, swallowed: 0, connections: 0, is_silent: false, open };
         let forwarder = Forwarder { address: listener.local_addr()?, way: Arc::new(Mutex::new(way)) };
         let this = forwarder.clone();
         std::thread::spawn(move || {
@@ -89,6 +91,11 @@ impl Forwarder {
         self.way().swallowed
     }
 
+    /// How many connections it has led to a server.
+    pub fn connections(&self) -> usize {
+        self.way().connections
+    }
+
     /// Ends one of the open connections, whatever it is doing.
     pub fn end_any(&self, rng: &mut Rng) {
         let way = self.way();
@@ -117,6 +124,7 @@ impl Forwarder {
         let mut way = self.way();
         let Some(target) = way.target else { return Ok(()) };
         let server = TcpStream::connect(target)?;
+        way.connections += 1;
         way.open.retain(|stream| stream.peer_addr().is_ok());
         for (from, to, asks) in [(&client, &server, true), (&server, &client, false)] {
             from.set_nodelay(true)?;

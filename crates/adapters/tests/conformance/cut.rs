@@ -1,10 +1,9 @@
-//! Networks that lose the answer to one message, or hold messages back.
+//! A network that loses the answer to one message.
 
 use crate::faults::Outcomes;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -57,44 +56,6 @@ pub async fn cutting_proxy(
         }
     });
     Ok((address, armed))
-}
-
-/// A way to a server on which what clients say can be held back.
-#[derive(Default)]
-pub struct Slow {
-    pub is_holding: AtomicBool,
-    pub connections: AtomicUsize,
-}
-
-impl Slow {
-    /// Listens; the answer is where.
-    pub async fn lead_to(self: Arc<Self>, to: SocketAddr) -> Outcomes<SocketAddr> {
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let address = listener.local_addr()?;
-        tokio::spawn(async move {
-            while let Ok((client, _)) = listener.accept().await {
-                self.connections.fetch_add(1, Ordering::Relaxed);
-                tokio::spawn(self.clone().carry(client, to));
-            }
-        });
-        Ok(address)
-    }
-
-    async fn carry(self: Arc<Self>, mut client: TcpStream, to: SocketAddr) -> std::io::Result<()> {
-        let mut server = TcpStream::connect(to).await?;
-        let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), server.split());
-        let forward = async {
-            let mut buffer = vec![0; 1 << 16];
-            while let n @ 1.. = from_client.read(&mut buffer).await? {
-                while self.is_holding.load(Ordering::Relaxed) {
-                    tokio::time::sleep(Duration::from_millis(5)).await;
-                }
-                to_server.write_all(&buffer[..n]).await?;
-            }
-            Ok(())
-        };
-        tokio::select! { end = forward => end, end = tokio::io::copy(&mut from_server, &mut to_client) => end.map(drop) }
-    }
 }
 
 /// Whether PostgreSQL's answer ends here: with ReadyForQuery, and the transaction's state.

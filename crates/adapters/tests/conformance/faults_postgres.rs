@@ -1,16 +1,15 @@
 //! What can go wrong with a PostgreSQL server across a network.
 
-use crate::cut::{Slow, cutting_proxy, ends_at_postgresql};
+use crate::cut::{cutting_proxy, ends_at_postgresql};
 use crate::faults::{self, OTHER_AUTHORITY, adopted, all_hear_of_a_crash, authority_that_comes_later, made, reads};
 use crate::server::Server;
 use crate::world::{
     TestResult, account, accounts, begin, count, everything, failure, insert, lock, postgres, replica, rows,
 };
+use atoll_e2e::forwarder::Forwarder;
 use atoll_model::{ErrorKind, SiteEngine, SiteId, SqlType, Value};
 use atoll_ports::site::{Finished, Isolation, PreparedName};
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 
@@ -76,21 +75,20 @@ async fn statements_given_up() -> TestResult {
 /// If it hit the `BEGIN`, the statement behind that would be committed. A cancellation has a connection of its own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_cancellation_overtakes_a_begin() -> TestResult {
-    let (server, way) = (Server::start().await?, Arc::new(Slow::default()));
-    let proxy = way.clone().lead_to(server.address).await?;
-    let url = server.url("postgres").replace(&server.address.to_string(), &proxy.to_string());
+    let server = Server::start().await?;
+    let way = Forwarder::to(server.address)?;
+    let url = server.url("postgres").replace(&server.address.to_string(), &way.address().to_string());
     let site = postgres(1, &url, &[("pool_size", "1")])?;
     let (at, branch) = (made(&site, 1).await?, begin(&site, Isolation::ReadCommitted).await?);
-    let (connections, moment) = (|| way.connections.load(Ordering::Relaxed), Duration::from_millis(100));
-    let before = connections();
-    way.is_holding.store(true, Ordering::Relaxed);
+    let (before, moment) = (way.connections(), Duration::from_millis(100));
+    way.silence(true);
     assert!(tokio::time::timeout(moment, lock(&*branch, &at, 1)).await.is_err());
     drop(branch);
     tokio::time::sleep(moment).await;
-    assert_eq!(connections(), before);
-    way.is_holding.store(false, Ordering::Relaxed);
+    assert_eq!(way.connections(), before);
+    way.silence(false);
     let began = Instant::now();
-    while connections() == before {
+    while way.connections() == before {
         assert!(began.elapsed() < Duration::from_secs(20), "the statement is not cancelled");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
