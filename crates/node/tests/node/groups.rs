@@ -113,16 +113,20 @@ fn no_update_is_lost_with_the_locks_of_a_connection() -> TestResult {
     run.block_on(transfer(&*first, &[(1, 1)]))?;
     run.cut.pause_at(0);
     let first = run.spawn(async move { first.commit().await });
-    let has_marked = "SELECT count(*) FROM pg_locks l JOIN pg_class c ON c.oid = l.relation WHERE mode = 'RowExclusiveLock' \
-        AND relkind = 'r' AND pid IN (SELECT pid FROM pg_stat_activity WHERE state = 'idle in transaction') GROUP BY pid HAVING count(*) = 2";
-    let kill =
-        has_marked.replace("SELECT count(*) FROM pg_locks", "SELECT count(pg_terminate_backend(pid)) FROM pg_locks");
-    rig.control.block_on(async {
-        while rig.databases[0].number(&format!("SELECT count(*) FROM ({has_marked}) x")).await? == 0 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
+    // It alone has written to two tables, its row and its mark. A statement that is only prepared has the lock too, and is run at once.
+    let kill = "SELECT count(pg_terminate_backend(pid)) FROM (\
+        SELECT pid FROM pg_stat_activity JOIN pg_locks USING (pid) JOIN pg_class c ON c.oid = relation \
+        WHERE state = 'idle in transaction' AND state_change < now() - interval '300 ms' \
+        AND mode = 'RowExclusiveLock' AND relkind = 'r' GROUP BY pid HAVING count(*) = 2) marked";
+    let killed = rig.control.block_on(async {
+        loop {
+            match rig.databases[0].number(kill).await? {
+                0 => tokio::time::sleep(Duration::from_millis(10)).await,
+                killed => return TestResult::Ok(killed),
+            }
         }
-        rig.databases[0].number(&kill).await
     })?;
+    assert_eq!(killed, 1);
     let second = run.node.begin(patient());
     run.block_on(transfer(&*second, &[(1, 10)]))?;
     let second = run.spawn(async move { second.commit().await });
