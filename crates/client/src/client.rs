@@ -207,8 +207,9 @@ where
             let result = self.at(at, attempt).await;
             let [clock, last_write] = left.unwrap_or([settings.clock, String::new()]);
             self.clock = clock;
-            if is_forwarded {
-                self.statistics.forwarded += 1;
+            self.statistics.forwarded += u64::from(is_forwarded);
+            // A table that refuses the request id may have replaced the one of the map.
+            if is_forwarded || request_id.is_some() && result.as_ref().is_err_and(Error::is_unsupported) {
                 self.maps.entry(key.table.clone()).and_modify(|known| known.lasts = MAP_REST);
             }
             let made_before = Written { count: None, rows: vec![], achieved: None };

@@ -76,6 +76,11 @@ impl Error {
         self.is_loss() || self.is(ErrorKind::StatementCompletionUnknown)
     }
 
+    /// Whether a node does not do what was asked of it.
+    pub(crate) fn is_unsupported(&self) -> bool {
+        self.is(ErrorKind::NotSupported)
+    }
+
     /// Whether a copy knows the write's request id from an earlier attempt.
     pub(crate) fn is_done_before(&self) -> bool {
         let Error::Postgres(error) = self else { return false };

@@ -107,6 +107,24 @@ async fn it_goes_where_rows_lie() -> Outcome {
 }
 
 #[tokio::test]
+async fn a_write_is_not_taken_for_one_to_a_leaderless_table() -> Outcome {
+    const ADD: &str = "UPDATE t SET n = n + 1";
+    let cluster = Cluster::start(3);
+    let mut admin = connect(&cluster);
+    run(&mut admin, "CREATE TABLE t (id int PRIMARY KEY, n int) WITH (replicas = 3, replication = 'leaderless')");
+    let ((mut client, _ways), one) = (client_of(&cluster).await?, key("t", 1));
+    client.write(&one, "INSERT INTO t VALUES (1, 0)", &[]).await?;
+    run(&mut admin, "DROP TABLE t");
+    run(&mut admin, "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0)");
+    let refused = client.write(&one, ADD, &[]).await;
+    assert_eq!(refused.as_ref().err().and_then(Error::sqlstate), Some("0A000"), "{refused:?}");
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    assert_eq!(client.write(&one, ADD, &[]).await?.count, Some(1));
+    assert_eq!(rows(&mut admin, "SELECT n FROM t"), ["1"]);
+    Ok(())
+}
+
+#[tokio::test]
 async fn increments_count_once_while_answers_are_lost_and_a_node_dies() -> Outcome {
     let mut cluster = Cluster::start(3);
     let table = "CREATE TABLE t (id int PRIMARY KEY, n counter, note text)

@@ -183,6 +183,17 @@ impl Txn {
             .hint("DELETE the row, and INSERT another one."))
     }
 
+    /// Refuses a write under a request id to a table that keeps none: whoever relies on the id would have it count twice.
+    pub(super) fn check_keeps_request(&self, table: &Table) -> Result<()> {
+        if table.leaderless().is_some() || self.leaderless.lock().request.is_none() {
+            return Ok(());
+        }
+        Err(Error::unsupported(format!("table \"{}\" is not leaderless, and keeps no request ids", table.name))
+            .detail("If the write were sent again, it would be made again.")
+            .hint("RESET atoll.request_id.")
+            .table(&table.name))
+    }
+
     /// Applies changes at the copy that is worked at.
     pub(super) async fn apply_leaderless(&self, table: &Arc<Table>, at: usize, changes: Vec<RowChange>) -> Result<()> {
         let site = self.working_route(table, at).await?.writes.first().copied();

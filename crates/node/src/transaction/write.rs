@@ -120,7 +120,7 @@ impl Txn {
 
     fn check_writes(&self, table: &Table) -> Result<()> {
         if !self.options.read_only {
-            return Ok(());
+            return self.check_keeps_request(table);
         }
         Err(Error::new(
             ErrorKind::ReadOnlyTransaction,

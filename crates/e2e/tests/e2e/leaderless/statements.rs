@@ -72,6 +72,26 @@ fn a_request_counts_once() {
 }
 
 #[test]
+fn a_table_that_keeps_no_request_ids_takes_no_write_with_one() {
+    let mut alone = Alone::start();
+    alone.run(&format!("CREATE TABLE t (id int PRIMARY KEY) WITH ({THREE})"));
+    alone.run("CREATE TABLE plain (id int PRIMARY KEY, n int); INSERT INTO plain VALUES (1, 0)");
+    alone.run("SET atoll.request_id = 'order-17'");
+    for sql in [
+        "UPDATE plain SET n = n + 1 WHERE id = 1",
+        "UPDATE plain SET n = n + 1",
+        "INSERT INTO plain VALUES (2, 0)",
+        "DELETE FROM plain",
+        "INSERT INTO t VALUES (1); INSERT INTO plain VALUES (2, 0)",
+    ] {
+        assert_eq!(alone.refused(sql), "0A000", "{sql}");
+    }
+    alone.run("INSERT INTO t SELECT id FROM plain");
+    alone.run("RESET atoll.request_id");
+    assert_eq!(alone.rows("UPDATE plain SET n = n + 1 RETURNING n"), ["1"]);
+}
+
+#[test]
 fn a_commit_tells_how_many_copies_have_it() {
     let mut alone = Alone::start();
     alone.run(&format!("CREATE TABLE t (id int PRIMARY KEY) WITH ({THREE}, write_quorum = 3)"));
