@@ -5,6 +5,7 @@
 //! | `limits`, `name`, `pool` | options, messages and connections of servers |
 //! | `orders`, `predicate`, `changes`, `columns` | a table's orders, conditions on them, sorted changes, Arrow columns |
 //! | `branch`, `locks` | the state of a transaction at a database, its savepoints and its value locks |
+//! | `rollbacks` | the ends of transactions that nobody has waited for |
 //! | `definitions` | the changes of tables that no database takes |
 //! | `batcher` | requests that are answered together |
 //! | `owner` | marks by which a lost node's connections to databases are found |
@@ -37,6 +38,7 @@ mod pool;
 pub mod postgres;
 mod predicate;
 pub mod remote;
+mod rollbacks;
 mod select;
 mod statistics;
 

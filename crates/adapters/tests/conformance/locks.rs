@@ -128,6 +128,29 @@ pub async fn skipped_rows(world: &World) -> TestResult {
     Ok(())
 }
 
+/// Who does not wait for locks meets none of a transaction that has ended, though nobody has waited for its end at the site.
+pub async fn locks_end_with_their_transaction(world: &World) -> TestResult {
+    let at = world.accounts(2).await?;
+    for round in 0..120 {
+        let (holder, next) =
+            (world.begin(Isolation::ReadCommitted).await?, world.begin(Isolation::ReadCommitted).await?);
+        // So that it has a connection of its own, and nothing else to do first.
+        lock(&*next, &at, 2).await?;
+        lock(&*holder, &at, 1).await?;
+        match round % 3 {
+            0 => drop(holder.commit().await?),
+            1 => holder.rollback(),
+            _ => {
+                holder.apply(&at, (10..60).map(|id| insert(id, &format!("{id}@x"), 0)).collect()).await?;
+                drop(holder);
+            }
+        }
+        let wait = [LockWait::NoWait, LockWait::SkipLocked][round % 2];
+        assert!(next.lock(&at, &[key(1)], LockMode::Exclusive, wait).await?[0].locked, "round {round}");
+    }
+    Ok(())
+}
+
 pub async fn missing_rows(world: &World) -> TestResult {
     let at = world.accounts(1).await?;
     let branch = world.begin(Isolation::ReadCommitted).await?;

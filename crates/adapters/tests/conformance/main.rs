@@ -80,8 +80,8 @@ mod conforms {
             own_writes, dropping_rolls_back, nothing_follows_a_rollback, read_only, lost_updates, write_skew, what_is_read_is_locked, deadlocks,
             savepoints, failed_calls, statistics;
         writes: uniqueness, changed_in_place, exchanged_values, many_rows, what_goes_before_what_comes, rows_that_are_gone;
-        locks: exclusive_and_shared, changed_rows, skipped_rows, missing_rows, many_keys, unique_values,
-            values_without_rows, values_over_fragments, stricter_levels_see_new_values;
+        locks: exclusive_and_shared, changed_rows, skipped_rows, locks_end_with_their_transaction, missing_rows, many_keys,
+            unique_values, values_without_rows, values_over_fragments, stricter_levels_see_new_values;
         queries: what_cannot_be_asked, texts, patterns, groups, orders, numbers, values_of_every_kind, joins, no_rows,
             long_texts;
         windows: numbers_and_ranks, aggregates, first_of_an_order;

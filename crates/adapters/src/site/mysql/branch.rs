@@ -256,7 +256,7 @@ impl Inner {
         let link = self.state.lock().end();
         self.seen.lock().undone();
         if let Some(link) = link {
-            link.rollback();
+            link.rollback_among(&self.site.rollbacks);
             let leftovers = std::mem::take(&mut *self.leftovers.lock());
             leftovers.undo_soon(&self.site, link);
         }
@@ -271,7 +271,7 @@ impl Inner {
         self.seen.lock().undone();
         if let Err(error) = outcome {
             if let Some(link) = link {
-                link.rollback();
+                link.rollback_among(&self.site.rollbacks);
             }
             return Err(error);
         }
@@ -279,7 +279,7 @@ impl Inner {
         let has_something = state.phase == Phase::Writing && !self.options.read_only && (always || state.wrote);
         if !has_something {
             // What was only read is let go; what was locked, too.
-            link.rollback();
+            link.rollback_among(&self.site.rollbacks);
             return Ok(None);
         }
         // The last savepoints need not reach the server any more, but a return to one must.

@@ -11,6 +11,7 @@ use super::error::number;
 use super::values::Params;
 use crate::site::branch::ended;
 use crate::site::name::SiteName;
+use crate::site::rollbacks::{Rollback, Rollbacks};
 use atoll_model::{Error, ErrorKind, Result};
 use mysql_async::prelude::Queryable as _;
 use mysql_async::{Conn, Row};
@@ -111,6 +112,8 @@ pub(super) struct Link {
     under_way: AtomicUsize,
     /// Somebody stopped waiting for an answer.
     abandoned: AtomicBool,
+    /// Kept until the server has rolled back.
+    rollback: Mutex<Option<Rollback>>,
 }
 
 impl Link {
@@ -132,6 +135,7 @@ impl Link {
             spoilt: Mutex::default(),
             under_way: AtomicUsize::new(0),
             abandoned: AtomicBool::new(false),
+            rollback: Mutex::default(),
         }
     }
 
@@ -362,6 +366,14 @@ impl Link {
         }
     }
 
+    /// The same for a transaction that may have locks.
+    pub(super) fn rollback_among(&self, rollbacks: &Rollbacks) {
+        if matches!(self.kind, Kind::Xa(_)) && self.open.load(Ordering::Relaxed) {
+            *self.rollback.lock() = Some(rollbacks.begin());
+        }
+        self.rollback();
+    }
+
     /// Gives the connection back, or up.
     fn end_soon(&self, mut lease: Lease) {
         let open = self.open.swap(false, Ordering::Relaxed);
@@ -378,12 +390,13 @@ impl Link {
             return;
         }
         // Commands that were put off need not be carried out; if the transaction's beginning is among them, there is none.
-        let kind = self.kind.clone();
+        let (kind, rollback) = (self.kind.clone(), self.rollback.lock().take());
         lease.broken = true;
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => {
                 runtime.spawn(async move {
                     let rolled_back = tokio::time::timeout(ROLLBACK_TIMEOUT, roll_back(&mut lease.conn, &kind)).await;
+                    drop(rollback);
                     lease.broken = !matches!(rolled_back, Ok(Ok(())));
                     if lease.broken {
                         close(lease);

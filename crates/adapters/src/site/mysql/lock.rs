@@ -38,6 +38,7 @@ pub(super) async fn lock(
     wait: LockWait,
 ) -> Result<Vec<LockedRow>> {
     locks::check_keys(&layout.table, keys)?;
+    inner.site.rollbacks.before(wait).await;
     let viewed = inner.has_viewed();
     let link = inner.writer().await?;
     inner.touch(layout);

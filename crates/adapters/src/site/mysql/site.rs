@@ -19,6 +19,7 @@ use super::{adopt, member, survey};
 use crate::site::clock::Clock;
 use crate::site::name::SiteName;
 use crate::site::owner::Owner;
+use crate::site::rollbacks::Rollbacks;
 use crate::site::statistics::Statistics;
 use async_trait::async_trait;
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Site as Definition, SiteEngine, SiteId, Timestamp};
@@ -61,6 +62,7 @@ pub(super) struct Shared {
     pub(super) name: SiteName,
     pub(super) pool: Arc<Pool>,
     pub(super) control: Arc<Pool>,
+    pub(super) rollbacks: Rollbacks,
     pub(super) system: System,
     pub(super) options: MysqlOptions,
     owner: Option<Owner>,
@@ -111,6 +113,7 @@ impl MysqlSite {
             name,
             options,
             ready: OnceCell::new(),
+            rollbacks: Rollbacks::default(),
             clock: Clock::default(),
             run: format!("atoll-{}", run_number()),
             transactions: AtomicU64::default(),

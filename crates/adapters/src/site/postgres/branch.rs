@@ -259,10 +259,14 @@ impl Inner {
 
     /// Rolls back, unless the transaction has ended.
     fn end(&self) {
-        let link = self.state.lock().end();
-        if let Some(link) = link {
-            link.rollback();
-        }
+        let mut state = self.state.lock();
+        let (link, has_locks) = (state.end(), state.has_locks());
+        drop(state);
+        link.inspect(|link| self.roll_back(link, has_locks));
+    }
+
+    fn roll_back(&self, link: &Link, has_locks: bool) {
+        if has_locks { link.rollback_among(&self.site.rollbacks) } else { link.rollback() }
     }
 
     /// Takes the transaction out to be ended with a command; `None`: there is nothing to be ended.
@@ -272,14 +276,15 @@ impl Inner {
         let outcome = state.check();
         let link = state.end();
         if let Err(error) = outcome {
-            if let Some(link) = link {
-                link.rollback();
-            }
+            link.inspect(|link| self.roll_back(link, state.has_locks()));
             return Err(error);
         }
         let Some(link) = link else { return Ok(None) };
         if state.phase != Phase::Writing || !(always || state.wrote) {
-            // What was only read is let go; what was locked, too.
+            // What was only read is let go with the link; what was locked, at once.
+            if state.has_locks() {
+                link.rollback_among(&self.site.rollbacks);
+            }
             return Ok(None);
         }
         drop(state);

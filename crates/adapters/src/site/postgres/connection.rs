@@ -16,6 +16,7 @@ use super::tls::Tls;
 use super::values::{Encoded, Parameter, param_type};
 use crate::site::branch::ended;
 use crate::site::name::SiteName;
+use crate::site::rollbacks::Rollbacks;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
 use bytes::Bytes;
 use futures::future::{BoxFuture, MaybeDone, OptionFuture, Shared, join, maybe_done};
@@ -372,11 +373,22 @@ impl Link {
 
     /// Rolls back, without waiting. Scans that still hold the link will fail.
     pub(super) fn rollback(&self) {
+        self.send_rollback();
+    }
+
+    /// The same for a transaction that has locks.
+    pub(super) fn rollback_among(&self, rollbacks: &Rollbacks) {
+        if let Some(answer) = self.send_rollback() {
+            rollbacks.until(answer.try_for_each(|_| std::future::ready(Ok(()))).map(drop));
+        }
+    }
+
+    fn send_rollback(&self) -> Option<SimpleQueryStream> {
         // Locked, so that what is held does not come after the end.
         let mut held = self.held.lock();
         *held = None;
         if !self.open.swap(false, Ordering::Relaxed) {
-            return;
+            return None;
         }
         *self.is_rolled_back.write() = true;
         if self.under_way.load(Ordering::Relaxed) > 0 {
@@ -385,7 +397,8 @@ impl Link {
         if self.abandoned.load(Ordering::Relaxed) {
             self.cancel_soon();
         }
-        self.queue("ROLLBACK");
+        self.doubts.fetch_add(1, Ordering::Relaxed);
+        self.connection().client.simple_query_raw("ROLLBACK").now_or_never()?.ok()
     }
 
     /// Asks the server to end what is running.

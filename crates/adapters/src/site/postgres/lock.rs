@@ -37,6 +37,7 @@ pub(super) async fn lock(
     wait: LockWait,
 ) -> Result<Vec<LockedRow>> {
     locks::check_keys(&layout.table, keys)?;
+    inner.site.rollbacks.before(wait).await;
     let link = inner.writer().await?;
     let mut found = Vec::with_capacity(keys.len());
     for keys in keys.chunks(KEYS) {

@@ -12,6 +12,7 @@ use super::{member, reads, survey};
 use crate::site::clock::Clock;
 use crate::site::name::SiteName;
 use crate::site::owner::Owner;
+use crate::site::rollbacks::Rollbacks;
 use crate::site::statistics::Statistics;
 use async_trait::async_trait;
 use atoll_model::{
@@ -56,6 +57,7 @@ pub(super) struct Shared {
     pub(super) name: SiteName,
     pub(super) pool: Arc<Pool>,
     pub(super) control: Arc<Pool>,
+    pub(super) rollbacks: Rollbacks,
     options: PostgresOptions,
     owner: Option<Owner>,
     clock: Clock,
@@ -81,6 +83,7 @@ impl PostgresSite {
             name,
             options,
             owner,
+            rollbacks: Rollbacks::default(),
             clock: Clock::default(),
             layouts: RwLock::default(),
             statistics: Statistics::default(),

@@ -143,6 +143,7 @@ impl Branch for RemoteBranch {
     }
 
     async fn lock(&self, at: &Replica, keys: &[Vec<Value>], mode: LockMode, wait: LockWait) -> Result<Vec<LockedRow>> {
+        self.node.peer.rollbacks.before(wait).await;
         self.ask_of(at, |at| Request::Lock(at, Cow::Borrowed(keys), mode, wait)).await
     }
 
@@ -275,6 +276,6 @@ impl Branch for RemoteBranch {
     }
 
     fn rollback(&self) {
-        self.line.close(ended());
+        if self.has_locks() { self.line.close_with_locks(ended()) } else { self.line.close(ended()) }
     }
 }

@@ -173,6 +173,19 @@ impl Line {
         self.end(&mut self.state.lock(), why);
     }
 
+    /// The same for a branch that has locks: they are given back when the server ends the conversation too.
+    pub(super) fn close_with_locks(&self, why: Error) {
+        let mut state = self.state.lock();
+        if matches!(state.way, Way::Over(_)) {
+            return;
+        }
+        if let Way::Open(open) = std::mem::replace(&mut state.way, Way::Over(why)) {
+            let mut incoming = open.conversation.incoming;
+            self.peer.rollbacks.until(async move { while let Some(Ok(_)) = incoming.next().await {} });
+        }
+        self.waiting.wake_by_ref();
+    }
+
     /// Why nothing more can be said, if so.
     pub(super) fn over(&self) -> Option<Error> {
         match &self.state.lock().way {

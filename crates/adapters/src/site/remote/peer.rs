@@ -9,6 +9,7 @@ use super::line::Line;
 use super::runs::Runs;
 use super::wire::{self, Sender};
 use crate::site::clock::Clock;
+use crate::site::rollbacks::Rollbacks;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::transport::{Conversation, Failure, Service, Transport};
 use bytes::Bytes;
@@ -61,6 +62,7 @@ pub(super) struct Peer {
     runs: watch::Receiver<Runs>,
     pub(super) numbers: Numbers,
     pub(super) clock: Clock,
+    pub(super) rollbacks: Rollbacks,
     /// The process that was last heard of.
     run: AtomicU64,
     /// The version that it understands; 0: it was not asked yet.
@@ -104,6 +106,7 @@ impl Peer {
             down: Mutex::default(),
             doubt: doubt.clone(),
             lines: Mutex::default(),
+            rollbacks: Rollbacks::default(),
         });
         tokio::spawn(attend(Arc::downgrade(&peer), doubt, runs));
         peer
