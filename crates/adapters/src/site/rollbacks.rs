@@ -30,17 +30,6 @@ impl Rollbacks {
         Rollback { _ends: ends }
     }
 
-    /// Begins one that ends with the site's answer.
-    pub(super) fn until(&self, answered: impl Future<Output = ()> + Send + 'static) {
-        // Without a runtime the process is about to end.
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        let rollback = self.begin();
-        runtime.spawn(async move {
-            let _ = timeout(PATIENCE, answered).await;
-            drop(rollback);
-        });
-    }
-
     /// Returns when locks may be asked for in this way.
     pub(super) async fn before(&self, wait: LockWait) {
         if wait == LockWait::Wait {
@@ -54,6 +43,18 @@ impl Rollbacks {
     }
 }
 
+impl Rollback {
+    /// Has it end with the site's answer.
+    pub(super) fn until(self, answered: impl Future<Output = ()> + Send + 'static) {
+        // Without a runtime the process is about to end.
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        runtime.spawn(async move {
+            let _ = timeout(PATIENCE, answered).await;
+            drop(self);
+        });
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -62,7 +63,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slow_rollback_holds_requests_up_once() {
         let (rollbacks, began) = (Rollbacks::default(), Instant::now());
-        rollbacks.until(sleep(PATIENCE / 4));
+        rollbacks.begin().until(sleep(PATIENCE / 4));
         rollbacks.before(LockWait::Wait).await;
         assert_eq!(began.elapsed(), Duration::ZERO);
         rollbacks.before(LockWait::NoWait).await;

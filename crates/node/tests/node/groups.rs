@@ -119,12 +119,13 @@ fn no_update_is_lost_with_the_locks_of_a_connection() -> TestResult {
         WHERE state = 'idle in transaction' AND state_change < now() - interval '300 ms' \
         AND mode = 'RowExclusiveLock' AND relkind = 'r' GROUP BY pid HAVING count(*) = 2) marked";
     let killed = rig.control.block_on(async {
-        loop {
+        for _ in 0..3000 {
             match rig.databases[0].number(kill).await? {
                 0 => tokio::time::sleep(Duration::from_millis(10)).await,
-                killed => return TestResult::Ok(killed),
+                killed => return Ok(killed),
             }
         }
+        TestResult::Ok(0)
     })?;
     assert_eq!(killed, 1);
     let second = run.node.begin(patient());

@@ -262,11 +262,17 @@ impl Inner {
         let mut state = self.state.lock();
         let (link, has_locks) = (state.end(), state.has_locks());
         drop(state);
-        link.inspect(|link| self.roll_back(link, has_locks));
+        if let Some(link) = link {
+            self.expect_rollback(&link, has_locks);
+            link.rollback();
+        }
     }
 
-    fn roll_back(&self, link: &Link, has_locks: bool) {
-        if has_locks { link.rollback_among(&self.site.rollbacks) } else { link.rollback() }
+    /// Nothing but a rollback follows.
+    fn expect_rollback(&self, link: &Link, has_locks: bool) {
+        if has_locks {
+            link.count_among(&self.site.rollbacks);
+        }
     }
 
     /// Takes the transaction out to be ended with a command; `None`: there is nothing to be ended.
@@ -276,15 +282,16 @@ impl Inner {
         let outcome = state.check();
         let link = state.end();
         if let Err(error) = outcome {
-            link.inspect(|link| self.roll_back(link, state.has_locks()));
+            if let Some(link) = link {
+                self.expect_rollback(&link, state.has_locks());
+                link.rollback();
+            }
             return Err(error);
         }
         let Some(link) = link else { return Ok(None) };
         if state.phase != Phase::Writing || !(always || state.wrote) {
-            // What was only read is let go with the link; what was locked, at once.
-            if state.has_locks() {
-                link.rollback_among(&self.site.rollbacks);
-            }
+            // What was only read is let go; what was locked, too.
+            self.expect_rollback(&link, state.has_locks());
             return Ok(None);
         }
         drop(state);

@@ -16,7 +16,7 @@ use super::tls::Tls;
 use super::values::{Encoded, Parameter, param_type};
 use crate::site::branch::ended;
 use crate::site::name::SiteName;
-use crate::site::rollbacks::Rollbacks;
+use crate::site::rollbacks::{Rollback, Rollbacks};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
 use bytes::Bytes;
 use futures::future::{BoxFuture, MaybeDone, OptionFuture, Shared, join, maybe_done};
@@ -108,6 +108,8 @@ pub(super) struct Link {
     /// So many of them a later success has refuted.
     refuted: AtomicUsize,
     held: Mutex<Option<Held>>,
+    /// Kept until the server has rolled back.
+    rollback: Mutex<Option<Rollback>>,
 }
 
 impl Link {
@@ -147,6 +149,7 @@ impl Link {
             doubts: AtomicUsize::new(0),
             refuted: AtomicUsize::new(0),
             held: Mutex::default(),
+            rollback: Mutex::default(),
         }
     }
 
@@ -371,24 +374,20 @@ impl Link {
         self.open.store(false, Ordering::Relaxed);
     }
 
-    /// Rolls back, without waiting. Scans that still hold the link will fail.
-    pub(super) fn rollback(&self) {
-        self.send_rollback();
-    }
-
-    /// The same for a transaction that has locks.
-    pub(super) fn rollback_among(&self, rollbacks: &Rollbacks) {
-        if let Some(answer) = self.send_rollback() {
-            rollbacks.until(answer.try_for_each(|_| std::future::ready(Ok(()))).map(drop));
+    /// The transaction has locks, and is about to be rolled back: by [`Link::rollback`], or with the link.
+    pub(super) fn count_among(&self, rollbacks: &Rollbacks) {
+        if self.open.load(Ordering::Relaxed) {
+            *self.rollback.lock() = Some(rollbacks.begin());
         }
     }
 
-    fn send_rollback(&self) -> Option<SimpleQueryStream> {
+    /// Rolls back, without waiting. Scans that still hold the link will fail.
+    pub(super) fn rollback(&self) {
         // Locked, so that what is held does not come after the end.
         let mut held = self.held.lock();
         *held = None;
         if !self.open.swap(false, Ordering::Relaxed) {
-            return None;
+            return;
         }
         *self.is_rolled_back.write() = true;
         if self.under_way.load(Ordering::Relaxed) > 0 {
@@ -397,8 +396,14 @@ impl Link {
         if self.abandoned.load(Ordering::Relaxed) {
             self.cancel_soon();
         }
-        self.doubts.fetch_add(1, Ordering::Relaxed);
-        self.connection().client.simple_query_raw("ROLLBACK").now_or_never()?.ok()
+        self.queue_rollback();
+    }
+
+    fn queue_rollback(&self) {
+        let Some(rollback) = self.rollback.lock().take() else { return self.queue("ROLLBACK") };
+        if let Some(Ok(answer)) = self.connection().client.simple_query_raw("ROLLBACK").now_or_never() {
+            rollback.until(answer.try_for_each(|_| std::future::ready(Ok(()))).map(drop));
+        }
     }
 
     /// Asks the server to end what is running.
@@ -435,7 +440,7 @@ impl Drop for Link {
             if abandoned {
                 self.cancel_soon();
             }
-            self.queue("ROLLBACK");
+            self.queue_rollback();
         }
         if abandoned && let Some(lease) = self.lease.take() {
             // Closing it: the driver first waits for what was sent.

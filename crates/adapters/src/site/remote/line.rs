@@ -181,7 +181,7 @@ impl Line {
         }
         if let Way::Open(open) = std::mem::replace(&mut state.way, Way::Over(why)) {
             let mut incoming = open.conversation.incoming;
-            self.peer.rollbacks.until(async move { while let Some(Ok(_)) = incoming.next().await {} });
+            self.peer.rollbacks.begin().until(async move { while let Some(Ok(_)) = incoming.next().await {} });
         }
         self.waiting.wake_by_ref();
     }
