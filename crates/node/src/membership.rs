@@ -7,7 +7,9 @@
 //! serve it as a database by itself: its catalog would be that of the day on which the cluster was founded.
 
 use crate::persist::{self, CATALOG, CLUSTER, MEMBER};
-use atoll_model::{Catalog, ClusterId, Error, ErrorKind, NodeId, Result, Site as Definition, SiteEngine};
+use atoll_model::{
+    CATALOG_FORMAT, Catalog, ClusterId, Error, ErrorKind, NodeId, Result, Site as Definition, SiteEngine,
+};
 use atoll_ports::site::{Branch, BranchOptions, Site};
 use std::sync::Arc;
 
@@ -39,13 +41,12 @@ pub async fn founding(own: &dyn Site, node: NodeId) -> Result<Founding> {
     Ok(Founding { cluster, values })
 }
 
-/// Whether anybody has a password, by the values that a node has now.
+/// Reads the catalog from the replicated values, which `value` looks up by key.
 ///
 /// # Errors
-/// Those of reading.
-pub async fn has_password(home: &dyn Site) -> Result<bool> {
-    let branch = home.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?;
-    Ok(persist::catalog(&*branch)?.is_some_and(|catalog| catalog.has_password()))
+/// `DataCorrupted` or `NotSupported`: the catalog cannot be decoded.
+pub fn catalog(value: impl FnOnce(&[u8]) -> Option<Vec<u8>>) -> Result<Option<Catalog>> {
+    value(CATALOG).map(|stored| persist::decode("catalog", CATALOG_FORMAT, &stored)).transpose()
 }
 
 /// Makes sure that a directory has no database of its own that joining a cluster would hide.

@@ -33,6 +33,7 @@ use atoll_ports::cluster::{
 use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::leaderless::{CopyInfo, LostUpdate};
 use atoll_ports::query::SiteQuery;
+use atoll_ports::repair::Repair;
 use atoll_ports::site::{Branch, BranchOptions, FragmentStatistics, Lost, ParticipantId, Site, SiteTable};
 use atoll_ports::splits::Splitter;
 use atoll_ports::verify::Verified;
@@ -400,6 +401,10 @@ impl Cluster for Node {
 
     async fn cancel_move(&self, table: &str, fragment: &str) -> Result<()> {
         copies::cancel_move(self, table, fragment).await
+    }
+
+    async fn repair(&self, repair: Repair) -> Result<Vec<String>> {
+        copies::repair(&self.handle(), repair).await
     }
 
     async fn moves(&self) -> Vec<MoveInfo> {

@@ -5,7 +5,7 @@ use crate::definitions::Definitions;
 use crate::node::Node;
 use crate::persist::{self, Purge};
 use crate::term::{Guard, Question, Resource, Term};
-use atoll_model::{Catalog, CatalogVersion, Error, ErrorKind, Result, SiteId};
+use atoll_model::{Catalog, CatalogVersion, Error, ErrorKind, NodeId, Result, SiteId};
 use atoll_ports::cluster::TransactionInfo;
 use atoll_ports::site::Branch;
 use atoll_protocol::locks::Mode;
@@ -138,6 +138,20 @@ impl Node {
                 let _ = term.ask_lead::<()>(&Question::SetAside(site)).await;
             })),
         }
+    }
+
+    /// Takes the replicas of a node that has lost its store out of service: see [`CatalogCommand::LoseSite`].
+    ///
+    /// # Errors
+    /// Those of changing the catalog. The call can be repeated.
+    ///
+    /// [`CatalogCommand::LoseSite`]: atoll_model::CatalogCommand::LoseSite
+    pub async fn report_lost_node(self: &Arc<Self>, lost: NodeId) -> Result<()> {
+        let definitions = self.definitions.load_full();
+        for site in definitions.sites.values().filter(|site| site.node() == Some(lost)) {
+            copies::report_lost_site(self, site.id).await?;
+        }
+        Ok(())
     }
 
     /// Why a copy is not built any further, if so.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`consensus`] | the values that all nodes must agree on, replicated by Raft: the node's own values (catalog, decisions, positions of sequences), the members, the register of the coordinator |
 //! | [`membership`] | drives [`atoll_protocol::membership`]: who is there, and who lives |
+//! | [`marks`] | drives [`atoll_protocol::marks`]: detects a store that is empty or older than the cluster remembers |
 //! | [`coordinator`] | drives [`atoll_protocol::election`]: which node runs transactions, in which epoch |
 //! | [`timestamps`] | drives [`atoll_protocol::timestamp`]: unique timestamps in real-time order |
 //!
@@ -14,6 +15,7 @@
 mod clock;
 pub mod consensus;
 pub mod coordinator;
+pub mod marks;
 pub mod membership;
 mod records;
 pub mod timestamps;

@@ -8,6 +8,7 @@ use crate::advisory::AdvisoryLock;
 use crate::group::{GroupElection, GroupInfo};
 use crate::leaderless::{CopyInfo, LostUpdate};
 use crate::query::SiteQuery;
+use crate::repair::Repair;
 use crate::site::{BranchOptions, FragmentStatistics, Isolation, PreparedBranch, SiteTable};
 use crate::splits::Splitter;
 use crate::verify::Verified;
@@ -87,6 +88,14 @@ pub trait Cluster: Send + Sync {
     /// `NotInPrerequisiteState`: the fragment is not being moved.
     async fn cancel_move(&self, table: &str, fragment: &str) -> Result<()> {
         Err(Error::unsupported(format!("moving fragment \"{fragment}\" of table \"{table}\" is not supported")))
+    }
+
+    /// Rebuilds a replica or accepts a loss of data, and returns a sentence about each fragment that it has changed.
+    ///
+    /// # Errors
+    /// `NotInPrerequisiteState`: there is no good replica to rebuild from, or nothing is lost; `SiteUnavailable`.
+    async fn repair(&self, _repair: Repair) -> Result<Vec<String>> {
+        Err(Error::unsupported("repairing fragments is not supported"))
     }
 
     /// Copies that are being built, or set aside, and how the last ones have ended, for `atoll.moves`.

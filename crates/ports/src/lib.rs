@@ -11,6 +11,7 @@ pub mod group;
 pub mod leaderless;
 pub mod objects;
 pub mod query;
+pub mod repair;
 pub mod rows;
 pub mod scram;
 pub mod services;

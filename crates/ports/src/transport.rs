@@ -65,6 +65,8 @@ pub enum Service {
     Groups,
     /// Its copies of leaderless tables.
     Leaderless,
+    /// The high-water marks of the nodes' stores.
+    Marks,
 }
 
 impl Service {
@@ -78,6 +80,7 @@ impl Service {
         Service::Detours,
         Service::Groups,
         Service::Leaderless,
+        Service::Marks,
     ];
 
     /// Its name on the wire: never changed.
@@ -91,6 +94,7 @@ impl Service {
             Service::Detours => "detours",
             Service::Groups => "groups",
             Service::Leaderless => "leaderless",
+            Service::Marks => "marks",
         }
     }
 

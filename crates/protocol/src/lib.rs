@@ -67,6 +67,7 @@ mod gid;
 pub mod group;
 pub mod leaderless;
 pub mod locks;
+pub mod marks;
 pub mod membership;
 mod names;
 pub mod recovery;

@@ -58,6 +58,7 @@ fn table(id: u32, indexed: bool) -> Arc<Table> {
             adopted: Default::default(),
             joining: Default::default(),
             behind: Default::default(),
+            lost: false,
         }]
         .into(),
         replication: Replication::All,

@@ -35,6 +35,7 @@ fn codec() -> Result<Arc<TableCodec>, atoll_model::Error> {
         adopted: Default::default(),
         joining: Default::default(),
         behind: Default::default(),
+        lost: false,
     };
     let table = Table {
         id: RelationId(9),

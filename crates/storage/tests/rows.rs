@@ -57,6 +57,7 @@ fn table(columns: Vec<Column>, key: &[u16], indexes: Vec<Index>) -> Table {
             adopted: Default::default(),
             joining: Default::default(),
             behind: Default::default(),
+            lost: false,
         }]
         .into(),
         replication: Replication::All,

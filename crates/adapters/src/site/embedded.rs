@@ -42,6 +42,8 @@ pub struct EmbeddedEngine {
     spaces: RwLock<HashMap<SiteId, Arc<Space>>>,
     /// The layout of each table's newest version that was seen. One entry per table, so bounded by the catalog.
     codecs: RwLock<HashMap<RelationId, Arc<TableCodec>>>,
+    /// The sites behave as if they were down.
+    is_offline: AtomicBool,
 }
 
 impl EmbeddedEngine {
@@ -58,6 +60,7 @@ impl EmbeddedEngine {
             columns: ColumnCache::new(column_cache),
             spaces: RwLock::default(),
             codecs: RwLock::default(),
+            is_offline: AtomicBool::new(false),
         }))
     }
 
@@ -90,6 +93,24 @@ impl EmbeddedEngine {
     /// `CoordinatorChanged` when a newer one has begun; those of files. After others than the first, ask again.
     pub async fn admit(&self, epoch: u64) -> Result<()> {
         self.store.admit(epoch).await
+    }
+
+    /// Takes the sites offline, or back online. Offline sites begin no transactions, so that stale rows are neither
+    /// served nor copied.
+    pub fn set_offline(&self, is_offline: bool) {
+        self.is_offline.store(is_offline, Ordering::SeqCst);
+    }
+
+    /// Checks that the sites are online.
+    ///
+    /// # Errors
+    /// `SiteUnavailable`.
+    pub fn check_online(&self) -> Result<()> {
+        if self.is_offline.load(Ordering::SeqCst) {
+            let message = "the sites of this node are offline because its data directory is outdated";
+            return Err(Error::new(ErrorKind::SiteUnavailable, message));
+        }
+        Ok(())
     }
 
     fn begin(self: &Arc<Self>, options: BranchOptions, epoch: u64) -> Arc<dyn Branch> {
@@ -166,7 +187,12 @@ impl Site for EmbeddedSite {
         Some(Duration::ZERO)
     }
 
+    fn is_down(&self) -> bool {
+        self.engine.check_online().is_err()
+    }
+
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>> {
+        self.engine.check_online()?;
         Ok(self.engine.begin(options, self.epoch))
     }
 
@@ -189,6 +215,7 @@ impl Site for EmbeddedSite {
     }
 
     async fn prepared(&self) -> Result<Vec<PreparedBranch>> {
+        self.engine.check_online()?;
         let prepared = self.engine.store.prepared().into_iter();
         prepared
             .map(|(name, since)| Ok(PreparedBranch { name: PreparedName::new(&*name)?, since: since.try_into().ok() }))

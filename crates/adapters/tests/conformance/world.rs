@@ -269,6 +269,7 @@ pub fn fragment(name: &str, bounds: FragmentBounds) -> Fragment {
         adopted: Default::default(),
         joining: Default::default(),
         behind: Default::default(),
+        lost: false,
     }
 }
 

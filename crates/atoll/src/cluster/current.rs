@@ -17,6 +17,7 @@ use atoll_ports::cluster::{
 use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::leaderless::{CopyInfo, LostUpdate};
 use atoll_ports::query::SiteQuery;
+use atoll_ports::repair::Repair;
 use atoll_ports::site::{BranchOptions, FragmentStatistics, SiteTable};
 use atoll_ports::splits::Splitter;
 use atoll_ports::verify::Verified;
@@ -99,6 +100,10 @@ impl Cluster for Current {
 
     async fn cancel_move(&self, table: &str, fragment: &str) -> Result<()> {
         self.node().cancel_move(table, fragment).await
+    }
+
+    async fn repair(&self, repair: Repair) -> Result<Vec<String>> {
+        self.node().repair(repair).await
     }
 
     async fn moves(&self) -> Vec<MoveInfo> {

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use atoll_front::{Availability, Unavailable};
 use atoll_model::{Error, ErrorKind, NodeId};
+use atoll_peers::marks::Marks;
 use tokio::sync::watch;
 
 use super::term::{Terms, vacant};
 
 /// How long after its start a node has heard of all that are there.
-const HEARD: Duration = Duration::from_secs(3);
+pub(super) const HEARD: Duration = Duration::from_secs(3);
 
 impl Terms {
     /// Keeps telling clients whom this node waits for. Never ends: whoever calls it gives it up when that is over.
@@ -37,14 +38,41 @@ impl Terms {
     }
 }
 
-/// Whoever asks need not have a password yet, so addresses are not for this text.
-fn too_few(missing: &[NodeId], all: usize) -> Error {
-    let numbers: Vec<String> = missing.iter().map(ToString::to_string).collect();
-    let named = match numbers.split_last() {
+/// Why a node cannot yet tell whether it may use its store, or cannot rejoin with a stale one.
+pub(super) fn without_verdict(me: NodeId, marks: &Marks) -> Error {
+    let (mut stale, silent) = marks.missing_voters();
+    let all = marks.roster().voters.len();
+    if marks.is_stale() {
+        stale.push(me);
+        stale.sort_unstable();
+    }
+    if stale.is_empty() {
+        return too_few(&silent, all);
+    }
+    let message = format!("the data directory of {} is empty or older than the cluster remembers", named(&stale));
+    let hint = match silent.is_empty() {
+        true => "Start these nodes with their current data directories, or restore those of all nodes from copies \
+                 that were taken while the whole cluster was stopped."
+            .to_owned(),
+        false => format!("Start {}. The outdated directories are then rebuilt automatically.", named(&silent)),
+    };
+    Error::new(ErrorKind::CannotConnectNow, message)
+        .detail(format!("It takes {} of {all} nodes with current data directories to answer SQL.", all / 2 + 1))
+        .hint(hint)
+}
+
+fn named(nodes: &[NodeId]) -> String {
+    let numbers: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+    match numbers.split_last() {
         Some((last, [])) => format!("node {last}"),
         Some((last, others)) => format!("nodes {} and {last}", others.join(", ")),
         None => "other nodes".to_owned(),
-    };
+    }
+}
+
+/// The client need not have authenticated yet, so the message contains no addresses.
+fn too_few(missing: &[NodeId], all: usize) -> Error {
+    let named = named(missing);
     Error::new(ErrorKind::CannotConnectNow, format!("this node waits for {named}, which it does not reach"))
         .detail(format!("It takes a majority of the cluster's nodes, {} of {all}, to answer SQL.", all / 2 + 1))
         .hint("Start them. GET /status at this node's HTTP port shows where they are to be. A node that was removed begins anew with an empty data directory.")

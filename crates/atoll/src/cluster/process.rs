@@ -1,53 +1,107 @@
 //! What a node of a cluster is to HTTP clients, apart from its database.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use atoll_front::{Candidate, Election, NodeMetrics, Process};
-use atoll_model::{Error, ErrorKind, Result, Timestamp};
-use atoll_peers::coordinator::Policy;
-use atoll_peers::timestamps::ClusterTimestamps;
+use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
+use atoll_peers::coordinator::{Policy, Role};
+use atoll_peers::marks::Marks;
 use atoll_ports::cluster::{Cluster as _, NodeInfo};
 use atoll_ports::group::{GroupElection, GroupInfo};
 
 use super::current::Current;
 use super::term::{self, Terms};
+use crate::wiring;
 
 /// This node.
 pub struct ThisNode {
-    pub terms: Arc<Terms>,
-    pub timestamps: Arc<ClusterTimestamps>,
+    pub me: NodeId,
+    pub marks: Arc<Marks>,
+    /// Set when the node has checked its store and entered its cluster.
+    pub terms: OnceLock<Arc<Terms>>,
 }
 
 impl ThisNode {
+    fn terms(&self) -> Result<&Terms> {
+        let waiting = || Error::new(ErrorKind::SiteUnavailable, "this node has not entered its cluster yet");
+        self.terms.get().map(|terms| &**terms).ok_or_else(waiting)
+    }
+
     /// Its database, from the first term on.
     fn current(&self) -> Option<Arc<Current>> {
-        self.terms.sessions.lock().as_ref().map(|(current, _)| current.clone())
+        self.terms.get()?.sessions.lock().as_ref().map(|(current, _)| current.clone())
+    }
+
+    /// The members of the cluster. Until the failure detector runs, only the exchange of marks shows which are alive.
+    fn members(&self) -> Vec<NodeInfo> {
+        if let Some(terms) = self.terms.get() {
+            return terms.nodes();
+        }
+        let info = |(node, address)| NodeInfo {
+            node,
+            is_this: node == self.me,
+            address,
+            state: if node == self.me || self.marks.is_in_contact(node) { NodeInfo::ALIVE } else { "unknown" },
+            coordinates: None,
+            leads: false,
+            lag: None,
+            round_trip: None,
+            uptime: Duration::ZERO,
+            crashes: 0,
+        };
+        self.marks.roster().addresses.into_iter().map(info).collect()
     }
 }
 
 #[async_trait]
 impl Process for ThisNode {
     async fn status(&self) -> serde_json::Value {
-        self.terms.status()
+        let node = |info: NodeInfo| {
+            serde_json::json!({
+                "node": info.node,
+                "address": info.address,
+                "state": info.state,
+                "coordinates": info.coordinates.is_some(),
+                "leads": info.leads,
+                "lag": info.lag,
+                "round_trip_us": info.round_trip.map(|time| time.as_micros() as u64),
+                "uptime_s": info.uptime.as_secs(),
+                "crashes": info.crashes,
+            })
+        };
+        let epoch = self.terms.get().and_then(|terms| match *terms.coordination.role().borrow() {
+            Role::Coordinator { epoch } | Role::Follows { epoch, .. } => Some(epoch),
+            Role::Vacant => None,
+        });
+        serde_json::json!({
+            "version": env!("CARGO_PKG_VERSION"),
+            "node": self.me,
+            "cluster": self.marks.cluster().map(|cluster| cluster.to_string()),
+            "epoch": epoch,
+            "nodes": self.members().into_iter().map(node).collect::<Vec<_>>(),
+            "sites": self.current().map(|current| wiring::sites(&current.catalog())),
+        })
     }
 
     fn nodes(&self) -> Vec<NodeMetrics> {
-        let views = self.terms.members.views();
+        let views = self.terms.get().map(|terms| terms.members.views()).unwrap_or_default();
         let metrics = |info: NodeInfo| {
             let told = views.iter().find(|view| view.node == info.node).map(|view| view.told).unwrap_or_default();
             NodeMetrics::new(info, told.load, told.apply)
         };
-        self.terms.nodes().into_iter().map(metrics).collect()
+        self.members().into_iter().map(metrics).collect()
     }
 
     async fn elect(&self, policy: Option<&str>) -> Result<Election> {
+        let terms = self.terms()?;
         let unknown = |error| Error::new(ErrorKind::InvalidParameterValue, format!("{error}"));
         let policy = match policy {
             Some(name) => name.parse::<Policy>().map_err(unknown)?,
-            None => super::policy(self.terms.config.cluster.election),
+            None => super::policy(terms.config.cluster.election),
         };
-        let nomination = self.terms.coordination.elect(policy).await?;
+        let nomination = terms.coordination.elect(policy).await?;
         let candidates = nomination.candidates.iter();
         Ok(Election {
             policy: nomination.policy.to_string(),
@@ -67,11 +121,11 @@ impl Process for ThisNode {
     }
 
     async fn timestamps(&self, count: u16) -> Result<Vec<Timestamp>> {
-        self.timestamps.draw(count).await
+        self.terms()?.timestamps.draw(count).await
     }
 
     async fn timestamp(&self) -> Option<Timestamp> {
         // A write must not have the servers chosen: a cluster that is still small would keep one for ever.
-        self.timestamps.next().await.ok()
+        self.terms.get()?.timestamps.next().await.ok()
     }
 }

@@ -20,7 +20,8 @@ use atoll_model::{CatalogCommand, Error, ErrorKind, NodeId, Result, Site as Defi
 use atoll_node::Node;
 use atoll_peers::consensus::Consensus;
 use atoll_peers::coordinator::{Coordination, Role};
-use atoll_peers::membership::Members;
+use atoll_peers::marks::Marks;
+use atoll_peers::membership::{Members, Run};
 use atoll_peers::timestamps::ClusterTimestamps;
 use atoll_ports::cluster::Cluster;
 use atoll_ports::session::Database;
@@ -31,10 +32,11 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::Changing;
 use super::current::Current;
 use super::island::deserted;
 use super::links::TermLinks;
+use super::recovery;
+use super::services::Services;
 use super::surroundings::Surroundings;
 use crate::config::ServeConfig;
 use crate::wiring;
@@ -55,11 +57,13 @@ const FAREWELL: Duration = Duration::from_secs(3);
 pub struct Terms {
     pub(super) config: ServeConfig,
     pub(super) me: NodeId,
+    pub(super) run: Run,
     pub(super) engine: Arc<EmbeddedEngine>,
     pub(super) replicator: Arc<atoll_node::Replicator>,
     pub(super) workspace: Workspace,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) consensus: Arc<Consensus>,
+    pub(super) marks: Arc<Marks>,
     pub(super) members: Arc<Members>,
     pub(super) coordination: Arc<Coordination>,
     pub(super) timestamps: Arc<ClusterTimestamps>,
@@ -70,8 +74,7 @@ pub struct Terms {
     pub(super) group_sites: Arc<SiteServer>,
     /// What sessions are opened at, since the first term.
     pub(super) sessions: Mutex<Option<Sessions>>,
-    /// Who answers others that run transactions in the same term.
-    pub(super) answering: Arc<Changing>,
+    pub(super) services: Services,
     /// When this node began to hear from others.
     pub(super) since: Instant,
     /// This process is about to end.
@@ -97,15 +100,15 @@ pub fn removed() -> Unavailable {
 
 impl Terms {
     /// Takes part in one term after the other, and has clients served in them, until it is aborted.
-    pub async fn run(self: Arc<Self>, place: watch::Sender<Availability>) {
+    pub async fn run(self: Arc<Self>, place: &watch::Sender<Availability>) {
         let mut role = self.coordination.role();
         loop {
             let now = *role.borrow_and_update();
             place.send_modify(|now| *now = Err(vacant()));
             match now {
-                Role::Coordinator { epoch } => self.take_part(epoch, self.me, &mut role, &place).await,
-                Role::Follows { node, epoch } => self.take_part(epoch, node, &mut role, &place).await,
-                Role::Vacant => self.wait(&mut role, &place).await,
+                Role::Coordinator { epoch } => self.take_part(epoch, self.me, &mut role, place).await,
+                Role::Follows { node, epoch } => self.take_part(epoch, node, &mut role, place).await,
+                Role::Vacant => self.wait(&mut role, place).await,
             }
             if role.has_changed().is_err() {
                 return;
@@ -135,17 +138,21 @@ impl Terms {
             () = deserted(watched) => return,
             () = self.explain(place), if self.is_new() => return,
         };
-        tracing::info!(epoch, %lead, "this node runs transactions");
-        let database = begun.database;
-        place.send_modify(|now| *now = Ok(database));
+        let serve = async {
+            recovery::finish(self, &begun.node).await;
+            tracing::info!(epoch, %lead, "this node runs transactions");
+            place.send_modify(|now| *now = Ok(begun.database.clone()));
+            std::future::pending().await
+        };
         tokio::select! {
+            () = serve => {}
             // An error means that this process ends.
             _ = role.wait_for(is_over) => {}
             () = begun.node.lost() => if lead == me { self.coordination.has_broken_off(epoch) },
         }
         tracing::info!(epoch, "this node's part in the term is over");
         place.send_modify(|now| *now = Err(vacant()));
-        self.answering.is_not();
+        self.services.transactions.clear();
         begun.node.abandon();
         if let Some(upkeep) = begun.upkeep {
             upkeep.abort();
@@ -179,7 +186,7 @@ impl Terms {
         let links = TermLinks { here: self.clone(), lead, epoch, writer: Consensus::draw_run() };
         let node = Node::open(Box::new(Surroundings::new(links))).await?;
         self.groups.are_of(epoch, &node);
-        self.answering.is(node.clone());
+        self.services.transactions.set(node.clone());
         let database = self.database(&node);
         let upkeep = (lead == self.me).then(|| tokio::spawn(upkeep(self.clone(), node.clone())));
         Ok(Begun { node, database, upkeep })
@@ -197,8 +204,9 @@ impl Terms {
         }
     }
 
-    /// Gives up what this node still tries in the last term.
+    /// Gives up what this node still tries in the last term, and stops its leaderless replication.
     pub fn abandon(&self) {
+        self.replicator.stop();
         if let Some((current, _)) = &*self.sessions.lock() {
             current.node().abandon();
         }
@@ -279,39 +287,5 @@ impl Terms {
         tokio::time::timeout(SETTLES, settled)
             .await
             .map_err(|_| late().hint("It gets one when another node has heard that it is alive."))
-    }
-
-    /// The cluster as this node sees it.
-    pub(super) fn status(&self) -> serde_json::Value {
-        let nodes: Vec<_> = self
-            .nodes()
-            .into_iter()
-            .map(|x| {
-                serde_json::json!({
-                    "node": x.node,
-                    "address": x.address,
-                    "state": x.state,
-                    "coordinates": x.coordinates.is_some(),
-                    "leads": x.leads,
-                    "lag": x.lag,
-                    "round_trip_us": x.round_trip.map(|time| time.as_micros() as u64),
-                    "uptime_s": x.uptime.as_secs(),
-                    "crashes": x.crashes,
-                })
-            })
-            .collect();
-        let sites = self.sessions.lock().as_ref().map(|(current, _)| wiring::sites(&current.catalog()));
-        let epoch = match *self.coordination.role().borrow() {
-            Role::Coordinator { epoch } | Role::Follows { epoch, .. } => Some(epoch),
-            Role::Vacant => None,
-        };
-        serde_json::json!({
-            "version": env!("CARGO_PKG_VERSION"),
-            "node": self.me,
-            "cluster": self.consensus.cluster().map(|cluster| cluster.to_string()),
-            "epoch": epoch,
-            "nodes": nodes,
-            "sites": sites,
-        })
     }
 }

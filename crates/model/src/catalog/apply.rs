@@ -18,6 +18,7 @@ mod groups;
 mod heirs;
 mod leaderless;
 mod limits;
+mod losses;
 mod materialized;
 mod names;
 mod privileges;
@@ -47,6 +48,7 @@ impl Catalog {
         if !matches!(command, CatalogCommand::Succession { .. }) {
             next.give_up_disturbed(self);
         }
+        next.check_lost_unchanged(self, command)?;
         next.check_copies_complete(self)?;
         next.check_topics_at_brokers(self)?;
         next.check_groups(self)?;
@@ -77,6 +79,9 @@ impl Catalog {
             CatalogCommand::PromoteCopy { table, fragment, site } => self.promote_copy(table, fragment, site),
             CatalogCommand::SetBehind { site, lost } => self.set_behind(site, *lost),
             CatalogCommand::Rejoin { site } => self.rejoin(site),
+            CatalogCommand::LoseSite { site } => self.lose_site(site),
+            CatalogCommand::RebuildCopy { table, fragment, site } => self.rebuild_copy(table, fragment, site),
+            CatalogCommand::AcceptLoss { table, fragment, site } => self.accept_loss(table, fragment, site),
             CatalogCommand::Succession { table, step } => self.step_succession(table, step),
             CatalogCommand::DropIndex { name } => self.drop_index(name),
             CatalogCommand::CreateView { name, columns, query, depends_on, replace } => {

@@ -118,6 +118,29 @@ pub enum CatalogCommand {
         /// The site.
         site: String,
     },
+    /// A site has lost committed writes. Its replicas become stale, and fragments without another one become lost.
+    LoseSite {
+        /// The site.
+        site: String,
+    },
+    /// REBUILD FRAGMENT: a serving replica becomes stale, and catches up from the others.
+    RebuildCopy {
+        /// The table.
+        table: String,
+        /// The fragment, together with the corresponding ones of co-located tables.
+        fragment: String,
+        /// The site of the replica.
+        site: String,
+    },
+    /// ACCEPT DATA LOSS: a lost fragment serves again, with the rows of one replica.
+    AcceptLoss {
+        /// The table.
+        table: String,
+        /// The fragment, together with the corresponding ones of co-located tables.
+        fragment: String,
+        /// The site of the replica that is kept.
+        site: String,
+    },
     /// A step of a split, of a merge, or of salting a key.
     Succession {
         /// The table that those which lie with it are derived from.

@@ -35,8 +35,9 @@ use std::fmt;
 use std::sync::Arc;
 
 /// The newest version of the catalog's serialised form; a reader refuses a newer one. 2: owners and privileges, which a reader that does not
-/// know them would forget. 3: endpoints, topics, consumers, materialized views, answers that are kept, blobs, services. 4: replica groups. 5: leaderless tables, heirs, salted keys, `auto_split`. What is written has the oldest version that can say it: [`Catalog::written_format`].
-pub const CATALOG_FORMAT: u32 = 5;
+/// know them would forget. 3: endpoints, topics, consumers, materialized views, answers that are kept, blobs, services. 4: replica groups. 5: leaderless tables, heirs, salted keys, `auto_split`.
+/// 6: lost fragments. What is written has the oldest version that can say it: [`Catalog::written_format`].
+pub const CATALOG_FORMAT: u32 = 6;
 
 /// Name of the site that a fresh data directory holds.
 pub const DEFAULT_SITE: &str = "main";
@@ -263,6 +264,9 @@ impl Catalog {
 
     /// The oldest [format](CATALOG_FORMAT) that can hold it, so that earlier versions can go on with a catalog that has nothing new.
     pub fn written_format(&self) -> u32 {
+        if self.lost_fragments().next().is_some() {
+            return 6;
+        }
         if self.has_successions() || self.tables.values().any(|table| table.leaderless().is_some()) {
             return 5;
         }

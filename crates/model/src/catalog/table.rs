@@ -173,6 +173,10 @@ pub struct Fragment {
     /// Copies that were set aside, as their sites were down: neither read nor written. They join before they serve.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub behind: BTreeMap<SiteId, Building>,
+    /// No replica is known to have all committed rows. The fragment is neither read nor written until an operator
+    /// accepts the loss.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lost: bool,
 }
 
 /// What is to become of a copy that does not serve.

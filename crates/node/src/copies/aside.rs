@@ -32,7 +32,8 @@ pub(super) async fn once(node: &Arc<Node>, told: &mut BTreeSet<SiteId>) {
         node.copies.settled.notify_waiters();
     }
     let definitions = node.definitions.load_full();
-    let behind = definitions.tables.values().flat_map(|t| &t.fragments).flat_map(|f| f.behind.keys().copied());
+    let fragments = definitions.tables.values().flat_map(|t| &t.fragments);
+    let behind = fragments.filter(|f| !f.lost).flat_map(|f| f.behind.keys().copied());
     for site in behind.collect::<BTreeSet<_>>() {
         let Ok(open) = node.sites.get(site) else { continue };
         // Whether it answers.

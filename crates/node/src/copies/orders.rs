@@ -40,7 +40,7 @@ async fn wait_for_purge(node: &Node, table: &str, fragment: &str, to: &str) {
     }
 }
 
-async fn wait_for(node: &Node, copy: Copy, name: &str) -> Result<()> {
+pub(super) async fn wait_for(node: &Node, copy: Copy, name: &str) -> Result<()> {
     loop {
         let settled = node.copies.settled.notified();
         tokio::pin!(settled);
@@ -101,6 +101,7 @@ pub(crate) fn moves(node: &Node) -> Vec<MoveInfo> {
         let standing = node.copies.standing((fragment.id, to));
         let course = standing.as_ref().map(|s| &s.course);
         let state = match course.map(|c| c.pass) {
+            _ if behind && fragment.lost => "waiting for ACCEPT DATA LOSS",
             _ if behind => "waiting for the site",
             _ if standing.as_ref().is_some_and(|s| s.failed) => "failed",
             None => "starting",

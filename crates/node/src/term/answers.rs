@@ -39,6 +39,7 @@ impl Answerer for Node {
             Question::InUse => wire::encode(epoch, &self.oldest_catalog()),
             Question::SetAside(site) => wire::encode(epoch, &self.set_aside(site).await?),
             Question::HeldUp(fragment, site) => wire::encode(epoch, &copies::held_up(self, (fragment, site))),
+            Question::Repair(repair) => wire::encode(epoch, &self.repair(repair).await?),
             Question::Moves => wire::encode(epoch, &copies::moves(self)),
             Question::Rebalance { leaving, remove, wait } => {
                 wire::encode(epoch, &self.rebalance(RebalanceOrder { leaving, remove, wait }).await?)

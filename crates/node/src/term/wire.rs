@@ -11,6 +11,7 @@
 use crate::persist::Purge;
 use atoll_model::{Error, ErrorKind, FragmentId, NodeId, ParticipantId, RelationId, Result, SiteId};
 use atoll_ports::advisory::AdvisoryLock;
+use atoll_ports::repair::Repair;
 use atoll_protocol::Incarnation;
 use atoll_protocol::locks::{Mode, Told};
 use bytes::Bytes;
@@ -19,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// The newest version of this format, and the first one.
-const VERSION: u8 = 6;
+const VERSION: u8 = 7;
 const FIRST: u8 = 1;
 
 /// What a lock between nodes is about.
@@ -134,6 +135,8 @@ pub(crate) enum Question {
     Loads(Option<Vec<RelationId>>),
     /// `()`: that is counted anew.
     ResetLoads,
+    /// `Vec<String>`: what a repair has done.
+    Repair(Repair),
 }
 
 impl Question {
@@ -145,6 +148,7 @@ impl Question {
             Question::TakeAdvisory(..) | Question::GiveAdvisory(..) => 4,
             Question::Groups | Question::Elect(..) => 5,
             Question::Loads(_) | Question::ResetLoads => 6,
+            Question::Repair(_) => 7,
             _ => FIRST,
         }
     }

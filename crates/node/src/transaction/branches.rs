@@ -149,6 +149,7 @@ impl Txn {
 
     pub(crate) fn replica(table: &Arc<Table>, at: usize, site: SiteId) -> Result<Replica> {
         let fragment = table.fragments.get(at).ok_or_else(|| no_fragment(table, at))?;
+        table.check_not_lost(fragment)?;
         Ok(Replica { site, fragment: fragment.id, table: table.clone() })
     }
 

@@ -33,7 +33,7 @@ const BATCH: usize = 8192;
 pub(crate) type Chunks = BoxStream<'static, Result<Vec<Vec<Value>>>>;
 
 /// Columns of all rows of a copy, in an index's order or the key's.
-pub(super) fn columns_of(
+pub(crate) fn columns_of(
     branch: &dyn Branch,
     copy: &Replica,
     index: Option<IndexId>,
@@ -486,6 +486,9 @@ fn changed_tables(before: &Definitions, next: &Catalog, command: &CatalogCommand
         command,
         CatalogCommand::PromoteCopy { .. }
             | CatalogCommand::SetBehind { .. }
+            | CatalogCommand::LoseSite { .. }
+            | CatalogCommand::RebuildCopy { .. }
+            | CatalogCommand::AcceptLoss { .. }
             | CatalogCommand::Succession { step: SuccessionStep::Switch, .. }
     ) {
         let refers = |t: &&Arc<Table>| t.foreign_keys.iter().any(|key| changed.contains(&key.parent));

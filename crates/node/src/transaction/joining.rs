@@ -163,10 +163,11 @@ impl Txn {
     pub(super) fn check_serves(&self, table: &Arc<Table>, at: usize, site: SiteId) -> Result<()> {
         self.node.check_term()?;
         self.check_whole(table, at, site)?;
+        table.fragments.get(at).map_or(Ok(()), |fragment| table.check_not_lost(fragment))?;
         if self.is_in_force(table) {
             return Ok(());
         }
-        self.check_copy(table, at, |now| now.reads.contains(&site))
+        self.check_copy(table, at, |now| !now.is_lost && now.reads.contains(&site))
     }
 
     /// Makes sure that the copy at which a fragment's rows are locked is still the one. The caller holds the table's lock.

@@ -309,6 +309,7 @@ impl Txn {
                 CatalogCommand::BeginMove { .. }
                 | CatalogCommand::CancelMove { .. }
                 | CatalogCommand::SetBehind { .. }
+                | CatalogCommand::LoseSite { .. }
                 | CatalogCommand::Rejoin { .. }
                 | CatalogCommand::AlterTable { change: TableChange::SetLeaderless(_), .. } => {}
                 // Rows of it are lost, or as good as that. No node could be removed otherwise.

@@ -24,6 +24,7 @@ mod verify;
 mod versions;
 mod write;
 
+pub(crate) use ddl::columns_of;
 pub(crate) use verify::verify;
 
 use crate::admission::Admitted;

@@ -18,20 +18,21 @@ pub(super) struct Route<'a> {
     pub(super) writes: &'a [SiteId],
     /// These are being built: they get row images after the others.
     pub(super) images: &'a BTreeMap<SiteId, Building>,
+    /// None of them has all rows.
+    pub(super) is_lost: bool,
 }
 
 impl<'a> Route<'a> {
     /// That of the fragment at a position, if the table has one there.
     pub(super) fn of(table: &'a Table, at: usize) -> Option<Route<'a>> {
-        let Fragment { replicas, joining, .. } = table.fragments.get(at)?;
-        Some(match table.replication {
+        let Fragment { replicas, joining, lost, .. } = table.fragments.get(at)?;
+        let images = match table.replication {
             // A replica group is one copy: its quorums are behind the port.
-            Replication::All | Replication::Quorum => {
-                Route { reads: replicas, locks: replicas, writes: replicas, images: joining }
-            }
-            // All of them for what changes the table's definition. For rows it is [one](Route::at); joining copies follow by themselves.
-            Replication::Leaderless(_) => Route { reads: replicas, locks: replicas, writes: replicas, images: &NONE },
-        })
+            Replication::All | Replication::Quorum => joining,
+            // Joining copies follow by themselves. Rows go to [one](Route::at) copy, definitions to all.
+            Replication::Leaderless(_) => &NONE,
+        };
+        Some(Route { reads: replicas, locks: replicas, writes: replicas, images, is_lost: *lost })
     }
 
     /// The route by one of the copies alone.

@@ -4,7 +4,7 @@
 //!
 //! A member whose disk was lost comes back without the votes and entries that it had acknowledged, and would break what rests on them if it took
 //! part as before. So a replica without a log answers nothing of Raft until the leader has said that it is not a member; if it was one, it
-//! is removed first, and joins like any other.
+//! is removed first, and joins like any other. A restored store is erased before it gets here ([`crate::marks`]).
 //!
 //! Invariant: an id stands for one node. One that is alive at another address is not replaced.
 
@@ -14,7 +14,7 @@ use super::message::{Candidate, Lags, Question, Reply, Request, SINCE};
 use super::peer::{Peer, not_done, unavailable};
 use crate::wire;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
-use atoll_ports::transport::{Failure, Service};
+use atoll_ports::transport::{Failure, Service, Transport};
 use futures::future::join_all;
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::raft::ClientWriteResponse;
@@ -70,6 +70,27 @@ pub(super) fn roles(membership: &Membership, leader: Option<u64>) -> Vec<Member>
         lag: None,
     };
     membership.nodes().map(member).collect()
+}
+
+/// Checks that the nodes at `addresses` do not all belong to another cluster than this node at `own`. Nodes that do not
+/// respond are ignored.
+///
+/// # Errors
+/// `InvalidAuthorization`: every node that responded belongs to another cluster.
+pub async fn check_cluster(transport: &dyn Transport, own: &str, addresses: &[String]) -> Result<()> {
+    let question = wire::encode(&Question::Name)?;
+    let others = addresses.iter().filter(|address| *address != own);
+    let asked = others.map(|other| transport.ask(other, Service::Consensus, question.clone(), ALIVE));
+    let mut refusal = Ok(());
+    for answer in join_all(asked).await {
+        match answer {
+            Err(Failure::Answered(error)) if error.kind() == ErrorKind::InvalidAuthorization => refusal = Err(error),
+            // A node of this cluster rejects the request while it starts.
+            Ok(_) | Err(Failure::Answered(_)) => return Ok(()),
+            Err(_) => {}
+        }
+    }
+    refusal
 }
 
 type Changed = Result<ClientWriteResponse<Types>, RaftError<u64, ClientWriteError<u64, BasicNode>>>;
@@ -140,25 +161,6 @@ impl Peer {
             }
             patience.wait(&failure).await;
         }
-    }
-
-    /// Whether this node belongs where it is told to look for others. Those that do not answer say nothing against it, nor does one that was
-    /// exchanged among others that are right.
-    pub(super) async fn check_cluster(&self, addresses: &[String]) -> Result<()> {
-        let question = wire::encode(&Question::Name)?;
-        let others = addresses.iter().filter(|address| ***address != *self.address);
-        let asked = others.map(|other| self.transport.ask(other, Service::Consensus, question.clone(), ALIVE));
-        let mut refusal = Ok(());
-        for answer in join_all(asked).await {
-            match answer {
-                Ok(_) => return Ok(()),
-                Err(Failure::Answered(error)) if error.kind() == ErrorKind::InvalidAuthorization => {
-                    refusal = Err(error)
-                }
-                Err(_) => {}
-            }
-        }
-        refusal
     }
 
     /// The leader's part in joining.

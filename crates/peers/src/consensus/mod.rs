@@ -9,6 +9,7 @@
 //! | `state` | the state, as a function of the commands in the log |
 //! | `entry` | what stands in the log |
 //! | `log`, `replica`, `disk` | the log, and the state that was applied, in the node's store |
+//! | `stored` | reads or erases them before Raft runs |
 //! | `network`, `message` | what replicas say to each other |
 //! | `peer` | asks the leader, or answers as the leader |
 //! | `writes` | commands on their way to the log, many to an entry |
@@ -32,12 +33,14 @@ mod peer;
 mod record;
 mod replica;
 mod state;
+mod stored;
 #[cfg(test)]
 mod suite;
 mod upkeep;
 mod writes;
 
-pub use members::Member;
+pub use members::{Member, check_cluster};
+pub use stored::StoredState;
 
 use crate::wire;
 use async_trait::async_trait;
@@ -198,14 +201,6 @@ impl Consensus {
         self.peer.cluster_of(addresses).await
     }
 
-    /// Makes sure that a node that belongs to a cluster is not sent to another one, as far as the nodes at these addresses answer.
-    ///
-    /// # Errors
-    /// `InvalidAuthorization`: they are all of another cluster.
-    pub async fn check_cluster(&self, addresses: &[String]) -> Result<()> {
-        self.peer.check_cluster(addresses).await
-    }
-
     /// Removes a member. If it is up, it learns that its vote does not count any more. What is at its sites is not looked at.
     ///
     /// # Errors
@@ -271,8 +266,13 @@ impl Consensus {
     }
 
     /// One of the coordinator's own values, as far as this node has applied them.
-    pub(crate) fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
+    pub fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
         self.peer.replica.read(|state| state.values.get(key).map(|value| value.to_vec()))
+    }
+
+    /// The index of the last log entry that this node has applied.
+    pub fn applied_index(&self) -> u64 {
+        *self.peer.replica.index().borrow()
     }
 
     /// Stops this replica in order. Commits that are still under way end with their fate unknown.

@@ -28,8 +28,14 @@ impl Run {
     /// # Errors
     /// Those of the store; `ProgramLimit` after four billion runs.
     pub async fn begin(store: &Arc<Store>) -> Result<Run> {
+        Run::begin_after(store, None).await
+    }
+
+    /// As [`Run::begin`], with a number above `known`: the last run that the cluster remembers, which a restored store
+    /// has forgotten.
+    pub(crate) async fn begin_after(store: &Arc<Store>, known: Option<u32>) -> Result<Run> {
         let records = Records::open(store)?;
-        let run = match records.read::<Run>(RUN)? {
+        let mut run = match records.read::<Run>(RUN)? {
             None => Run { number: first(), crashes: 0, left: false },
             Some(last) => Run {
                 number: last.number.checked_add(1).ok_or_else(exhausted)?,
@@ -37,6 +43,7 @@ impl Run {
                 left: false,
             },
         };
+        run.number = run.number.max(known.unwrap_or(0).checked_add(1).ok_or_else(exhausted)?);
         records.write(RUN, &run).await?;
         Ok(run)
     }

@@ -218,6 +218,11 @@ impl ClusterTimestamps {
     }
 }
 
+/// Gives a restored store another number, so that it serves no timestamps: it has forgotten how far it had counted.
+pub(crate) async fn retire(records: &Records) -> Result<()> {
+    records.write(STORE, &rand::random::<u64>()).await
+}
+
 /// Has a node begin as soon as it can: others may need it as a server.
 async fn follow(this: Weak<ClusterTimestamps>) {
     loop {

@@ -15,6 +15,7 @@ mod cluster;
 mod server;
 
 pub use atoll_protocol::timestamp::client::Options;
+pub(crate) use cluster::retire;
 pub use cluster::{ClusterTimestamps, Place};
 
 use crate::membership::Members;

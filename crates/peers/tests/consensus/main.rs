@@ -5,7 +5,7 @@ mod interrupted_snapshot;
 
 use async_trait::async_trait;
 use atoll_model::{Error, ErrorKind, NodeId};
-use atoll_peers::consensus::{Consensus, Registry as _};
+use atoll_peers::consensus::{Consensus, Registry as _, check_cluster};
 use atoll_ports::transport::{Answerer, Answerers, Service};
 use bytes::Bytes;
 use cluster::{CLUSTER, Cluster, SNAPSHOT, TestResult, address, begin, eventually, get, meta, put};
@@ -255,7 +255,7 @@ async fn a_member_does_not_look_for_others_in_another_cluster() -> TestResult {
         (vec![elsewhere.clone(), address(2)], None),
         (vec![nobody, elsewhere, address(1)], Some(ErrorKind::InvalidAuthorization)),
     ] {
-        let checked = cluster.node(1).check_cluster(&addresses).await;
+        let checked = check_cluster(&*cluster.network.of(NodeId(1), &address(1)), &address(1), &addresses).await;
         assert_eq!(checked.err().map(|error| error.kind()), expected, "{addresses:?}");
     }
     Ok(())

@@ -214,6 +214,7 @@ pub fn bind(statement: &Statement, catalog: &Catalog, state: &SessionState) -> R
         // Not part of a transaction.
         Statement::MoveFragment { .. }
         | Statement::CancelMove { .. }
+        | Statement::Repair(_)
         | Statement::AddNode(_)
         | Statement::Splitting(_)
         | Statement::Rebalance(_) => return Ok(None),

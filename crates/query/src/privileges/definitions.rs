@@ -105,6 +105,9 @@ fn may_apply(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Result<
         | CatalogCommand::CancelMove { .. }
         | CatalogCommand::PromoteCopy { .. }
         | CatalogCommand::SetBehind { .. }
+        | CatalogCommand::LoseSite { .. }
+        | CatalogCommand::RebuildCopy { .. }
+        | CatalogCommand::AcceptLoss { .. }
         | CatalogCommand::Rejoin { .. } => administrator(catalog, role, "move a fragment"),
         CatalogCommand::Succession { .. } => administrator(catalog, role, "split a fragment"),
         CatalogCommand::CreateTable(new) => create_table(new, catalog, role),

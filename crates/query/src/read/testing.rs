@@ -110,6 +110,7 @@ impl Memory {
             adopted: Default::default(),
             joining: Default::default(),
             behind: Default::default(),
+            lost: false,
         });
         let table = Table {
             id,

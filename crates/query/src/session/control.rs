@@ -79,6 +79,7 @@ pub(crate) fn is_own_control(statement: &Statement) -> bool {
             | Statement::Verify { .. }
             | Statement::MoveFragment { .. }
             | Statement::CancelMove { .. }
+            | Statement::Repair(_)
             | Statement::AddNode(_)
             | Statement::Splitting(_)
             | Statement::Rebalance(_)
@@ -153,6 +154,7 @@ impl SqlSession {
                         done("SET CONSTRAINTS")
                     }
                     Statement::Splitting(statement) => self.split(statement).await,
+                    Statement::Repair(repair) => self.repair(repair).await,
                     Statement::AddNode(address) => self.add_node(address).await,
                     Statement::Rebalance(order) => self.rebalance(*order).await,
                     Statement::Analyze { tables } => self.known_tables(tables).and_then(|()| done("ANALYZE")),

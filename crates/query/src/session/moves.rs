@@ -5,6 +5,7 @@ use crate::pg::parse::Statement;
 use crate::privileges;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::cluster::{MoveOrder, RebalanceOrder};
+use atoll_ports::repair::Repair;
 use atoll_ports::session::Execution;
 
 impl SqlSession {
@@ -27,6 +28,21 @@ impl SqlSession {
                 cluster.move_fragment(MoveOrder { table, fragment, from, to, wait }).await?;
             }
             _ => cluster.cancel_move(&table, &fragment).await?,
+        }
+        Ok(Execution::Done { tag, rows: None })
+    }
+
+    /// REBUILD FRAGMENT, ACCEPT DATA LOSS.
+    pub(super) async fn repair(&mut self, repair: &Repair) -> Result<Execution> {
+        let cluster = self.engine.cluster.clone();
+        let (tag, action) = match repair {
+            Repair::Rebuild { .. } => ("REBUILD FRAGMENT", "rebuild a replica"),
+            Repair::AcceptLoss(_) => ("ACCEPT DATA LOSS", "accept a loss of data"),
+        };
+        privileges::administrator(&cluster.catalog(), &self.identity().current_user, action)?;
+        self.outside_of_blocks(tag)?;
+        for outcome in cluster.repair(repair.clone()).await? {
+            self.notice("NOTICE", "00000", outcome);
         }
         Ok(Execution::Done { tag, rows: None })
     }

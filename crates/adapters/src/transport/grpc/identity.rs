@@ -2,6 +2,7 @@
 //!
 //! Invariant: nodes exchange nothing but what joining takes ([`Service::Consensus`]) unless both are of the same cluster, and nothing at all when they are of
 //! different ones or share no version of the protocol. The node that is asked decides, since it knows both sides.
+//! The exception is [`Service::Marks`], by which a node with an empty store learns of the cluster that it belonged to.
 
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId};
 use atoll_ports::transport::Service;
@@ -122,6 +123,7 @@ impl Own {
             return Err(Error::unsupported(message).hint("Upgrade the node with the older versions."));
         }
         match (other.cluster, own.cluster) {
+            _ if service == Service::Marks => Ok(()),
             (Some(theirs), Some(ours)) if theirs == ours => Ok(()),
             (Some(theirs), Some(ours)) => {
                 let message = format!("{other} belongs to cluster {theirs}, and {own} to cluster {ours}");

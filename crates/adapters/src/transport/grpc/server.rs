@@ -77,6 +77,12 @@ impl Listening {
         self.answering.own.belongs_to(cluster);
     }
 
+    /// Returns a function that does what [`Listening::belongs_to`] does.
+    pub fn cluster_setter(&self) -> impl Fn(ClusterId) + Send + Sync + use<> {
+        let answering = self.answering.clone();
+        move |cluster| answering.own.belongs_to(cluster)
+    }
+
     /// Takes no more questions, and waits for the answers to those that were asked, and for the ends of conversations; but no longer than
     /// [`Options::grace`].
     pub async fn shutdown(mut self) {

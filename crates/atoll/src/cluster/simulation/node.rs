@@ -76,9 +76,11 @@ struct Process(Member);
 impl Drop for Process {
     fn drop(&mut self) {
         self.0.running.abort();
-        self.0.terms.answering.is_not();
-        let sessions = self.0.terms.sessions.lock().take();
-        drop(sessions);
+        if let Some(terms) = self.0.process.terms.get() {
+            terms.services.transactions.clear();
+            let sessions = terms.sessions.lock().take();
+            drop(sessions);
+        }
     }
 }
 
@@ -107,6 +109,5 @@ async fn start(node: u16, data: PathBuf) -> Result<(Member, Place), Box<dyn std:
         lock_timeout: Span::seconds(5),
         ..ServeConfig::default()
     };
-    let (member, place, _) = cluster::begin(&config, NodeId(node), store, Arc::new(Simulated), None).await?;
-    Ok((member, place))
+    Ok(cluster::begin(&config, NodeId(node), store, Arc::new(Simulated), None).await?)
 }

@@ -53,7 +53,7 @@ impl Catalog {
     }
 
     /// Changes the corresponding fragments of all tables that lie together.
-    fn change_together(
+    pub(super) fn change_together(
         &mut self,
         table: RelationId,
         at: usize,
@@ -140,9 +140,7 @@ impl Catalog {
             let table = Arc::make_mut(table);
             let going: Vec<bool> = table.fragments.iter().map(|f| may_go(table, f, site, lost)).collect();
             for (fragment, _) in table.fragments.iter_mut().zip(going).filter(|(_, goes)| *goes) {
-                let replaces = fragment.joining.remove(&site).and_then(|copy| copy.replaces);
-                fragment.replicas.retain(|s| *s != site);
-                fragment.behind.insert(site, Building { replaces, stale: true, since });
+                mark_stale(fragment, site, since);
             }
         }
         let nothing = || state(format!("no copy at site \"{}\" can be set aside", self.name_of(site)));
@@ -153,11 +151,11 @@ impl Catalog {
         let (site, since) = (self.site_named(site)?, self.next_version());
         let mut changed = false;
         for table in self.tables.values_mut() {
-            if !table.fragments.iter().any(|f| f.behind.contains_key(&site)) {
+            if !table.fragments.iter().any(|f| !f.lost && f.behind.contains_key(&site)) {
                 continue;
             }
             changed = true;
-            for fragment in &mut Arc::make_mut(table).fragments {
+            for fragment in Arc::make_mut(table).fragments.iter_mut().filter(|f| !f.lost) {
                 if let Some(copy) = fragment.behind.remove(&site) {
                     fragment.joining.insert(site, Building { since, ..copy });
                 }
@@ -202,7 +200,7 @@ impl Catalog {
     }
 
     /// The version that the command which is being applied gives.
-    fn next_version(&self) -> CatalogVersion {
+    pub(super) fn next_version(&self) -> CatalogVersion {
         CatalogVersion(self.version.0 + 1)
     }
 
@@ -222,8 +220,15 @@ fn may_go(table: &Table, fragment: &Fragment, site: SiteId, lost: bool) -> bool 
     fragment.joining.contains_key(&site) || (spare && fragment.replicas.contains(&site))
 }
 
+/// Takes a serving or joining replica out of service until it has caught up.
+pub(super) fn mark_stale(fragment: &mut Fragment, site: SiteId, since: CatalogVersion) {
+    let replaces = fragment.joining.remove(&site).and_then(|copy| copy.replaces);
+    fragment.replicas.retain(|s| *s != site);
+    fragment.behind.insert(site, Building { replaces, stale: true, since });
+}
+
 /// A copy that is being built serves from now on.
-fn promote(fragment: &mut Fragment, site: SiteId) -> Result<()> {
+pub(super) fn promote(fragment: &mut Fragment, site: SiteId) -> Result<()> {
     let Some(copy) = fragment.joining.remove(&site) else {
         return Err(state(format!("no copy of fragment \"{}\" is being built there", fragment.name)));
     };
@@ -244,6 +249,6 @@ fn promote(fragment: &mut Fragment, site: SiteId) -> Result<()> {
     Ok(())
 }
 
-fn state(message: String) -> Error {
+pub(super) fn state(message: String) -> Error {
     Error::new(ErrorKind::NotInPrerequisiteState, message)
 }

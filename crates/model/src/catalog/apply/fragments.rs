@@ -58,6 +58,7 @@ impl Catalog {
                     adopted,
                     joining: Default::default(),
                     behind: Default::default(),
+                    lost: false,
                 };
                 table.fragments.push(fragment);
                 Ok(())
@@ -117,6 +118,7 @@ impl Catalog {
                 adopted: Default::default(),
                 joining: Default::default(),
                 behind: Default::default(),
+                lost: false,
             });
         }
         Ok(())
@@ -213,6 +215,7 @@ impl Catalog {
             adopted,
             joining: Default::default(),
             behind: Default::default(),
+            lost: false,
         };
         self.names.insert(new.name.clone(), NamedObject::Fragment(table.id));
         table.fragments.push(fragment.clone());
@@ -318,6 +321,7 @@ fn derived_fragment(child: &str, parent: &str, id: FragmentId, of: &Fragment, di
         adopted: Default::default(),
         joining: Default::default(),
         behind: Default::default(),
+        lost: false,
     }
 }
 

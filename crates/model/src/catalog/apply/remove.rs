@@ -190,6 +190,7 @@ impl Catalog {
                 let fresh = FragmentId(self.fresh_id()?);
                 renewed.insert(fragment.id, fresh);
                 fragment.id = fresh;
+                fragment.lost = false;
             }
             if restart_identity {
                 for column in &mut table.columns {

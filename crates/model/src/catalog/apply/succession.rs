@@ -90,6 +90,7 @@ impl Catalog {
                     adopted: Default::default(),
                     joining: Default::default(),
                     behind: Default::default(),
+                    lost: false,
                 });
             }
             let sources = plan.sources.iter().map(|at| table.fragments[*at].id).collect();

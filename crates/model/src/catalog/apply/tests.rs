@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 mod access;
 mod copies;
 mod groups;
+mod losses;
 mod succession;
 mod topics;
 

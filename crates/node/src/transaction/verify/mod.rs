@@ -162,8 +162,9 @@ impl<'t> Verifier<'t> {
             let participant = self.txn.node.participant(*site).ok();
             match (participant.and_then(|p| self.open.get(&p)), Txn::replica(&self.table, at, *site)) {
                 (Some(open), Ok(replica)) => copies.push(Copy::new(replica, name, fragment.name.clone(), open.clone())),
-                _ => {
-                    let why = participant.and_then(|p| self.down.get(&p)).map_or_else(String::new, copy::told);
+                (_, replica) => {
+                    let cause = replica.as_ref().err().or_else(|| participant.and_then(|p| self.down.get(&p)));
+                    let why = cause.map_or_else(String::new, copy::told);
                     self.findings.push(Finding {
                         table: Some(self.table.name.clone()),
                         fragment: Some(fragment.name.clone()),

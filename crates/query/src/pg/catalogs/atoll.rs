@@ -60,6 +60,7 @@ pub(super) fn tables() -> Vec<Definition> {
                     for id in f.copies() {
                         let site = s.catalog.sites.get(&id).map(|site| site.name.clone());
                         let state = match () {
+                            () if f.replicas.contains(&id) && f.lost => "lost",
                             () if f.replicas.contains(&id) => "serving",
                             () if f.joining.contains_key(&id) => "joining",
                             () => "behind",

@@ -35,6 +35,8 @@ pub(super) fn statement(p: &mut Parser<'_>) -> Parsed<Statement> {
         ("IMPORT", _) => sites::import(p),
         ("VERIFY", _) => verify::verify(p),
         ("MOVE", "FRAGMENT") => moves::begin(p),
+        ("REBUILD", _) => moves::rebuild(p),
+        ("ACCEPT", _) => moves::accept_loss(p),
         ("CANCEL", "MOVE") => moves::cancel(p),
         ("SPLIT", _) => splits::split(p),
         ("MERGE", "FRAGMENTS") => splits::merge(p),

@@ -5,6 +5,7 @@ use super::statement::Statement;
 use crate::syntax::fold;
 use atoll_model::NodeId;
 use atoll_ports::cluster::RebalanceOrder;
+use atoll_ports::repair::{LossScope, Repair};
 use datafusion::sql::sqlparser::parser::Parser;
 
 /// `MOVE FRAGMENT fragment [OF table] [FROM site] TO site [WITH (wait = true | false)]`
@@ -58,6 +59,38 @@ pub(super) fn cancel(p: &mut Parser<'_>) -> Parsed<Statement> {
     expect(p, "FRAGMENT")?;
     let (fragment, table) = fragment(p)?;
     Ok(Statement::CancelMove { fragment, table })
+}
+
+/// `REBUILD FRAGMENT fragment [OF table] AT site [WITH (wait = true | false)]`
+pub(super) fn rebuild(p: &mut Parser<'_>) -> Parsed<Statement> {
+    skip(p, 1);
+    expect(p, "FRAGMENT")?;
+    let (fragment, table) = fragment(p)?;
+    expect(p, "AT")?;
+    let site = fold(&p.parse_identifier()?);
+    Ok(Statement::Repair(Repair::Rebuild { table, fragment, site, wait: wait(p)? }))
+}
+
+/// `ACCEPT DATA LOSS { FOR FRAGMENT fragment [OF table] [USING site] | FOR TABLE table | ON SITE site }`
+pub(super) fn accept_loss(p: &mut Parser<'_>) -> Parsed<Statement> {
+    skip(p, 1);
+    expect(p, "DATA")?;
+    expect(p, "LOSS")?;
+    let scope = if eat(p, "ON") {
+        expect(p, "SITE")?;
+        LossScope::Site(fold(&p.parse_identifier()?))
+    } else {
+        expect(p, "FOR")?;
+        if eat(p, "TABLE") {
+            LossScope::Table(fold(&p.parse_identifier()?))
+        } else {
+            expect(p, "FRAGMENT")?;
+            let (fragment, table) = fragment(p)?;
+            let keep = if eat(p, "USING") { Some(fold(&p.parse_identifier()?)) } else { None };
+            LossScope::Fragment { table, fragment, keep }
+        }
+    };
+    Ok(Statement::Repair(Repair::AcceptLoss(scope)))
 }
 
 /// `fragment [OF table]`

@@ -4,6 +4,7 @@
 
 use atoll_model::{Method, Returns};
 use atoll_ports::cluster::RebalanceOrder;
+use atoll_ports::repair::Repair;
 use datafusion::sql::sqlparser::ast::{self, ColumnDef, Expr, Query, TableConstraint};
 use datafusion::sql::sqlparser::tokenizer::Location;
 use std::collections::BTreeMap;
@@ -69,6 +70,8 @@ pub enum Statement {
         /// Its table, where the name alone does not tell.
         table: Option<String>,
     },
+    /// REBUILD FRAGMENT, ACCEPT DATA LOSS
+    Repair(Repair),
     /// ADD NODE, with the address where the node waits
     AddNode(String),
     /// REBALANCE, DRAIN NODE, REMOVE NODE

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn begin(table: &str, fragment: &str, from: Option<&str>, to: &str) -> CatalogCommand {
+pub(super) fn begin(table: &str, fragment: &str, from: Option<&str>, to: &str) -> CatalogCommand {
     CatalogCommand::BeginMove {
         table: table.into(),
         fragment: fragment.into(),
@@ -11,7 +11,7 @@ fn begin(table: &str, fragment: &str, from: Option<&str>, to: &str) -> CatalogCo
     }
 }
 
-fn promote(table: &str, fragment: &str, site: &str) -> CatalogCommand {
+pub(super) fn promote(table: &str, fragment: &str, site: &str) -> CatalogCommand {
     CatalogCommand::PromoteCopy { table: table.into(), fragment: fragment.into(), site: site.into() }
 }
 
@@ -19,16 +19,16 @@ fn cancel(table: &str, fragment: &str) -> CatalogCommand {
     CatalogCommand::CancelMove { table: table.into(), fragment: fragment.into() }
 }
 
-fn behind(site: &str) -> CatalogCommand {
+pub(super) fn behind(site: &str) -> CatalogCommand {
     CatalogCommand::SetBehind { site: site.into(), lost: false }
 }
 
-fn rejoin(site: &str) -> CatalogCommand {
+pub(super) fn rejoin(site: &str) -> CatalogCommand {
     CatalogCommand::Rejoin { site: site.into() }
 }
 
 /// `serving | joining | behind` of a table's fragment.
-fn copies_of(script: &Script, table: &str, at: usize) -> String {
+pub(super) fn copies_of(script: &Script, table: &str, at: usize) -> String {
     let name = |id: &SiteId| script.catalog.sites[id].name.clone();
     let f = &script.table(table).fragments[at];
     let show = |sites: Vec<String>| sites.join(" ");
@@ -41,7 +41,7 @@ fn copies_of(script: &Script, table: &str, at: usize) -> String {
 }
 
 /// A table in two fragments at `bj` and `hk`, and one that is derived from it.
-fn group() -> Script {
+pub(super) fn group() -> Script {
     let mut script = Script::new();
     let mut users = table("users", "id integer key");
     users.sites = vec!["bj".into(), "hk".into()];
@@ -53,7 +53,7 @@ fn group() -> Script {
 }
 
 /// A table with copies at `bj` and `hk`.
-fn copied(choice: OnReplicaDown) -> Script {
+pub(super) fn copied(choice: OnReplicaDown) -> Script {
     let mut script = Script::new();
     let mut be_read = table("be_read", "id integer key, n integer unique");
     be_read.fragmentation = NewFragmentation::Copies;

@@ -1,0 +1,68 @@
+//! What a node does with its replicas after it has rejoined with an empty or older store.
+//!
+//! Leaderless replicas and members of replica groups are marked stale in the store, and their own protocols refill
+//! them. All other replicas are taken out of service in the catalog, from where they catch up like any other.
+//!
+//! Invariant: the node's sites are offline until the catalog relies on none of their old replicas.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use atoll_adapters::site::embedded::EmbeddedEngine;
+use atoll_model::{ClusterId, NodeId, Result};
+use atoll_node::{Node, membership};
+use atoll_peers::consensus::Consensus;
+use atoll_peers::marks::{Marks, Phase};
+use atoll_peers::membership::Run;
+
+use super::term::Terms;
+
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Begins the run of a node that has entered its cluster, and takes its sites offline if they are stale.
+pub(super) async fn begin_run(
+    marks: &Marks,
+    engine: &Arc<EmbeddedEngine>,
+    consensus: &Consensus,
+    cluster: ClusterId,
+    me: NodeId,
+) -> Result<Run> {
+    let mut is_new = false;
+    if marks.phase() == Phase::Joining {
+        while let Err(error) = consensus.caught_up().await {
+            tracing::info!(%error, "waiting for the catalog of the cluster");
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        let catalog = membership::catalog(|key| consensus.value(key))?;
+        is_new = catalog.is_none_or(|catalog| catalog.sites.values().all(|site| site.node() != Some(me)));
+        if !is_new {
+            // MARK-STALE
+        }
+    }
+    let run = marks.begin_run(cluster, consensus.applied_index()).await?;
+    if is_new {
+        marks.rebuilt().await?;
+    }
+    engine.set_offline(marks.phase() == Phase::Rebuilding);
+    Ok(run)
+}
+
+/// Takes the old replicas of this node out of service, if that is still to be done, and puts its sites online.
+pub(super) async fn finish(terms: &Terms, node: &Arc<Node>) {
+    if terms.marks.phase() != Phase::Rebuilding {
+        return;
+    }
+    let attempt = async || {
+        node.report_lost_node(terms.me).await?;
+        terms.marks.rebuilt().await
+    };
+    let mut logged = None;
+    while let Err(error) = attempt().await {
+        if logged.replace(error.kind()) != Some(error.kind()) {
+            tracing::warn!(%error, "could not take the stale replicas of this node out of service; retrying");
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    terms.engine.set_offline(false);
+    terms.services.sites.set(terms.sites.clone());
+}

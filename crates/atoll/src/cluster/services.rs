@@ -1,0 +1,112 @@
+//! The RPC services of a node, which listens before it knows whether it may use its store.
+//!
+//! Invariant: apart from heartbeats, a request is served only if high-water marks were recently compared with its
+//! sender.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use atoll_model::{Error, ErrorKind, NodeId, Result};
+use atoll_peers::marks::Marks;
+use atoll_ports::transport::{Answerer, Answerers, Conversation, Service};
+use bytes::Bytes;
+use parking_lot::RwLock;
+
+/// One slot for each service that starts later than the listener.
+#[derive(Clone)]
+pub(super) struct Services {
+    pub(super) membership: Arc<Slot>,
+    pub(super) consensus: Arc<Slot>,
+    pub(super) transactions: Arc<Slot>,
+    pub(super) timestamps: Arc<Slot>,
+    pub(super) sites: Arc<Slot>,
+    pub(super) groups: Arc<Slot>,
+    pub(super) leaderless: Arc<Slot>,
+}
+
+impl Services {
+    pub(super) fn new() -> Services {
+        let slot = |kind| Arc::new(Slot { handler: RwLock::default(), kind });
+        Services {
+            membership: slot(ErrorKind::CannotConnectNow),
+            consensus: slot(ErrorKind::SiteUnavailable),
+            transactions: slot(ErrorKind::CannotConnectNow),
+            timestamps: slot(ErrorKind::CannotConnectNow),
+            sites: slot(ErrorKind::SiteUnavailable),
+            groups: slot(ErrorKind::SiteUnavailable),
+            leaderless: slot(ErrorKind::SiteUnavailable),
+        }
+    }
+
+    /// The handlers for the listener.
+    pub(super) fn answerers(&self, marks: &Arc<Marks>) -> Answerers {
+        let guarded = |slot: &Arc<Slot>| Arc::new(Guarded { marks: marks.clone(), slot: slot.clone() });
+        Answerers::default()
+            .with(Service::Marks, marks.clone())
+            // Routes around a network partition are found by heartbeats, and marks need those routes.
+            .with(Service::Membership, self.membership.clone())
+            .with(Service::Consensus, guarded(&self.consensus))
+            .with(Service::Transactions, guarded(&self.transactions))
+            .with(Service::Timestamps, guarded(&self.timestamps))
+            .with(Service::Sites, guarded(&self.sites))
+            .with(Service::Groups, guarded(&self.groups))
+            .with(Service::Leaderless, guarded(&self.leaderless))
+    }
+}
+
+/// Holds the handler of a service, and rejects requests while there is none.
+pub(super) struct Slot {
+    handler: RwLock<Option<Arc<dyn Answerer>>>,
+    /// The kind of error that the callers of this service expect from a node that is not there.
+    kind: ErrorKind,
+}
+
+impl Slot {
+    pub(super) fn set(&self, handler: Arc<dyn Answerer>) {
+        *self.handler.write() = Some(handler);
+    }
+
+    pub(super) fn clear(&self) {
+        *self.handler.write() = None;
+    }
+
+    fn get(&self) -> Result<Arc<dyn Answerer>> {
+        self.handler.read().clone().ok_or_else(|| Error::new(self.kind, "this node does not take part yet"))
+    }
+}
+
+#[async_trait]
+impl Answerer for Slot {
+    async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes> {
+        self.get()?.answer(from, question).await
+    }
+
+    async fn converse(&self, from: NodeId, opening: Bytes, conversation: Conversation) -> Result<()> {
+        self.get()?.converse(from, opening, conversation).await
+    }
+}
+
+/// A slot that only serves the peers that [`Marks::admit`] accepts.
+struct Guarded {
+    marks: Arc<Marks>,
+    slot: Arc<Slot>,
+}
+
+impl Guarded {
+    async fn handler_for(&self, from: NodeId) -> Result<Arc<dyn Answerer>> {
+        let handler = self.slot.get()?;
+        self.marks.admit(from).await.map_err(|error| Error::new(self.slot.kind, error.message().to_owned()))?;
+        Ok(handler)
+    }
+}
+
+#[async_trait]
+impl Answerer for Guarded {
+    async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes> {
+        self.handler_for(from).await?.answer(from, question).await
+    }
+
+    async fn converse(&self, from: NodeId, opening: Bytes, conversation: Conversation) -> Result<()> {
+        self.handler_for(from).await?.converse(from, opening, conversation).await
+    }
+}

@@ -1,0 +1,220 @@
+//! The life of a node after it has begun to listen: it checks its store, enters the cluster, and takes part in terms
+//! until it is stopped or finds a conflict.
+//!
+//! Invariant: Raft does not run on a store before [`Marks`] has found it current or has erased its consensus state.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use atoll_adapters::site::embedded::EmbeddedEngine;
+use atoll_adapters::site::remote::SiteServer;
+use atoll_front::{Availability, Unavailable};
+use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result, SiteId};
+use atoll_node::{Peers, Replicator};
+use atoll_peers::consensus::{self, Consensus, StoredState};
+use atoll_peers::coordinator::{self, Coordination};
+use atoll_peers::marks::{Marks, Phase, Verdict};
+use atoll_peers::membership::{self, Identity, Members};
+use atoll_peers::timestamps::{self, ClusterTimestamps};
+use atoll_ports::transport::Transport;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, sleep_until};
+
+use super::entry::Entry;
+use super::process::ThisNode;
+use super::services::Services;
+use super::term::Terms;
+use super::{Sites, groups, missing, policy, recovery};
+use crate::config::ServeConfig;
+use crate::wiring;
+
+/// The site that a fresh process begins with: any would do to reach the values that are kept with embedded sites.
+const FIRST_SITE: SiteId = SiteId(1);
+
+/// How often a node without a verdict updates its explanation for clients.
+const EXPLAIN_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Reports that the node can open its client listeners, or why it cannot start.
+type Started = Option<oneshot::Sender<Result<()>>>;
+
+/// The parts of a node that exist before it uses its store.
+pub(super) struct Startup {
+    pub(super) config: ServeConfig,
+    pub(super) me: NodeId,
+    pub(super) address: String,
+    pub(super) engine: Arc<EmbeddedEngine>,
+    pub(super) transport: Arc<dyn Transport>,
+    pub(super) services: Services,
+    pub(super) marks: Arc<Marks>,
+    pub(super) set_cluster: Box<dyn Fn(ClusterId) + Send + Sync>,
+    pub(super) process: Arc<ThisNode>,
+    pub(super) place: watch::Sender<Availability>,
+    pub(super) consensus: OnceLock<Arc<Consensus>>,
+    pub(super) since: Instant,
+}
+
+impl Startup {
+    /// Runs the node until the task is aborted. A node that cannot go on keeps listening: its clients get the reason,
+    /// and its peers still hear what it knows.
+    pub(super) async fn run(self, stored: StoredState, started: oneshot::Sender<Result<()>>) {
+        let mut started = Some(started);
+        let error = tokio::select! {
+            biased;
+            conflict = self.marks.wait_for_conflict() => conflict,
+            served = self.serve(stored, &mut started) => match (served, started.take()) {
+                (Ok(()), _) => return,
+                (Err(error), Some(started)) => return drop(started.send(Err(error))),
+                (Err(error), None) => error,
+            },
+        };
+        tracing::error!(detail = error.detail_text(), hint = error.hint_text(), "{}", error.message());
+        self.place.send_modify(|now| *now = Err(Unavailable::ForLong(error)));
+        report_started(&mut started);
+        self.halt().await;
+        std::future::pending().await
+    }
+
+    async fn serve(&self, stored: StoredState, started: &mut Started) -> Result<()> {
+        let entry = Entry {
+            config: &self.config,
+            me: self.me,
+            address: &self.address,
+            own: self.engine.site(FIRST_SITE)?,
+            marks: &self.marks,
+            set_cluster: &*self.set_cluster,
+        };
+        let (has_cluster, has_peers) = (stored.cluster().is_some(), stored.members().iter().any(|m| m.node != self.me));
+        drop(stored);
+        if has_cluster {
+            consensus::check_cluster(&*self.transport, &self.address, &self.config.join).await?;
+        }
+        self.marks.start().await;
+        if !has_cluster {
+            entry.look_for_former_cluster(has_peers).await?;
+        } else if self.marks.phase() != Phase::Joining && self.verify(started).await == Verdict::Stale {
+            tracing::warn!("this node's data directory is older than the cluster remembers; rejoining");
+            self.marks.begin_rejoining(None).await?;
+        }
+
+        let options = consensus::Options::new(self.me, self.address.clone());
+        let consensus = Consensus::open(options, self.engine.store().clone(), self.transport.clone()).await?;
+        self.consensus.get_or_init(|| consensus.clone());
+        self.marks.follow(&consensus);
+        self.services.consensus.set(consensus.clone());
+        let cluster = entry.enter(&consensus).await?;
+        (self.set_cluster)(cluster);
+
+        let terms = self.assemble(cluster, consensus).await?;
+        self.process.terms.get_or_init(|| terms.clone());
+        report_started(started);
+        terms.run(&self.place).await;
+        Ok(())
+    }
+
+    /// Waits for the verdict about the store. If that takes other nodes to start, clients are told which.
+    async fn verify(&self, started: &mut Started) -> Verdict {
+        if let Some(verdict) = self.marks.verdict() {
+            return verdict;
+        }
+        report_started(started);
+        let explain = async {
+            let (mut next, mut logged) = (self.since + missing::HEARD, None);
+            loop {
+                sleep_until(next).await;
+                next = Instant::now() + EXPLAIN_INTERVAL;
+                let reason = missing::without_verdict(self.me, &self.marks);
+                if logged.as_deref() != Some(reason.message()) {
+                    tracing::info!(detail = reason.detail_text(), hint = reason.hint_text(), "{}", reason.message());
+                    logged = Some(reason.message().to_owned());
+                }
+                self.place.send_modify(|now| *now = Err(Unavailable::ForLong(reason)));
+            }
+        };
+        let verdict = tokio::select! {
+            verdict = self.marks.wait_for_verdict() => verdict,
+            never = explain => never,
+        };
+        self.place.send_modify(|now| *now = Err(super::term::vacant()));
+        verdict
+    }
+
+    /// Starts everything that a member of a cluster runs besides Raft.
+    async fn assemble(&self, cluster: ClusterId, consensus: Arc<Consensus>) -> Result<Arc<Terms>> {
+        let Startup { config, me, engine, transport, services, marks, .. } = self;
+        let store = engine.store();
+        let run = recovery::begin_run(marks, engine, &consensus, cluster, *me).await?;
+
+        let workspace = wiring::workspace(config)?;
+        let sites = SiteServer::new(Arc::new(Sites { engine: engine.clone(), workspace: workspace.clone() }));
+        if marks.phase() == Phase::Trusted {
+            services.sites.set(sites.clone());
+        }
+        let groups = groups::Groups::new(workspace.clone());
+        let group_sites = SiteServer::new(groups.clone());
+        services.groups.set(group_sites.clone());
+        let known = consensus.clone();
+        let peers = Peers { me: *me, transport: transport.clone(), address: Box::new(move |node| known.address(node)) };
+        let replicator = Replicator::new(engine.clone(), Some(peers));
+        services.leaderless.set(replicator.clone());
+
+        let identity = Identity { cluster, node: *me, run, address: self.address.clone() };
+        let seeds = consensus.members().into_iter().map(|member| member.address).chain(config.join.iter().cloned());
+        let times = membership::Options::new(config.cluster.heartbeat.0, config.cluster.timeout.0)
+            .map_err(|error| Error::new(ErrorKind::InvalidParameterValue, error.to_string()))?;
+        let members = Members::begin(times, transport.clone(), identity, seeds);
+        services.membership.set(members.clone());
+        members.measure(store)?;
+        let options = coordinator::Options { policy: policy(config.cluster.election), ..Default::default() };
+        let coordination = Coordination::begin(options, consensus.clone(), members.clone());
+        let here = timestamps::Place {
+            store: store.clone(),
+            transport: transport.clone(),
+            consensus: consensus.clone(),
+            members: members.clone(),
+            coordination: coordination.clone(),
+        };
+        let timestamps = ClusterTimestamps::begin(timestamps::Options::default(), here).await?;
+        services.timestamps.set(timestamps.clone());
+
+        Ok(Arc::new(Terms {
+            config: config.clone(),
+            me: *me,
+            run,
+            engine: engine.clone(),
+            replicator,
+            workspace,
+            transport: transport.clone(),
+            consensus,
+            marks: marks.clone(),
+            members,
+            coordination,
+            sites,
+            groups,
+            group_sites,
+            timestamps,
+            sessions: parking_lot::Mutex::default(),
+            services: services.clone(),
+            since: Instant::now(),
+            is_ending: AtomicBool::new(false),
+        }))
+    }
+
+    /// Stops everything that could read or change data, here or on other nodes.
+    async fn halt(&self) {
+        self.engine.set_offline(true);
+        if let Some(terms) = self.process.terms.get() {
+            terms.abandon();
+        }
+        if let Some(consensus) = self.consensus.get() {
+            consensus.close().await;
+        }
+    }
+}
+
+fn report_started(started: &mut Started) {
+    if let Some(started) = started.take() {
+        // The receiver is gone if the process is stopping.
+        let _ = started.send(Ok(()));
+    }
+}

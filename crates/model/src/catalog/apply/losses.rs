@@ -1,0 +1,115 @@
+//! Replicas that have lost committed writes, and fragments that have no good replica left.
+//!
+//! Leaderless tables and replica groups track this themselves; the rules here apply to `replication = 'all'`.
+//!
+//! Invariant: a lost fragment has exactly one entry in `replicas` and none in `joining`, so no replica is overwritten
+//! before an operator has chosen the one to keep.
+
+use super::copies::{mark_stale, promote, state};
+use crate::catalog::{Catalog, CatalogCommand, Fragment, Table};
+use crate::{CatalogVersion, Error, ErrorKind, Fragmentation, RelationId, Result, SiteId};
+use std::sync::Arc;
+
+impl Table {
+    /// Checks that a fragment of this table may be read or written.
+    ///
+    /// # Errors
+    /// `DataCorrupted`: the fragment is lost.
+    pub fn check_not_lost(&self, fragment: &Fragment) -> Result<()> {
+        if !fragment.lost {
+            return Ok(());
+        }
+        let (fragment, table) = (&fragment.name, &self.name);
+        let message = format!("fragment \"{fragment}\" of table \"{table}\" has no up-to-date replica");
+        Err(Error::new(ErrorKind::DataCorrupted, message)
+            .detail("Its last serving replica is on a site that came back empty or with older data.")
+            .hint(format!(
+                "To go on with the rows that are left, run ACCEPT DATA LOSS FOR FRAGMENT \"{fragment}\" OF \"{table}\". \
+                 atoll.replicas lists all lost fragments."
+            ))
+            .table(table))
+    }
+}
+
+impl Catalog {
+    /// The fragments without a good replica.
+    pub fn lost_fragments(&self) -> impl Iterator<Item = (&Arc<Table>, &Fragment)> {
+        self.tables.values().flat_map(|table| table.fragments.iter().filter(|f| f.lost).map(move |f| (table, f)))
+    }
+
+    pub(super) fn lose_site(&mut self, site: &str) -> Result<()> {
+        let (site, since) = (self.site_named(site)?, self.next_version());
+        let has_heir_there = |table: &&Arc<Table>| table.heirs().iter().any(|heir| heir.replicas.contains(&site));
+        let splitting: Vec<RelationId> = self.tables.values().filter(has_heir_there).map(|table| table.id).collect();
+        self.give_up(&splitting);
+        let is_there = |fragment: &Fragment| fragment.written().any(|copy| copy == site);
+        for table in self.tables.values_mut() {
+            if table.leaderless().is_none() && table.fragments.iter().any(is_there) {
+                for fragment in Arc::make_mut(table).fragments.iter_mut().filter(|f| is_there(f)) {
+                    lose_copy(fragment, site, since);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn rebuild_copy(&mut self, table: &str, fragment: &str, site: &str) -> Result<()> {
+        let (found, at) = self.fragment_named(Some(table), fragment)?;
+        let (id, replicas) = (found.id, &found.fragments[at].replicas);
+        let (damaged, since) = (self.site_named(site)?, self.next_version());
+        found.check_not_lost(&found.fragments[at])?;
+        if !replicas.contains(&damaged) {
+            return Err(state(format!("fragment \"{fragment}\" has no serving replica on site \"{site}\""))
+                .hint("atoll.replicas lists the replicas. One that does not serve is already being rebuilt."));
+        }
+        if replicas.len() == 1 {
+            return Err(state(format!("fragment \"{fragment}\" has no other serving replica to rebuild from")));
+        }
+        self.change_together(id, at, |fragment| {
+            mark_stale(fragment, damaged, since);
+            Ok(())
+        })
+    }
+
+    pub(super) fn accept_loss(&mut self, table: &str, fragment: &str, site: &str) -> Result<()> {
+        let (found, at) = self.fragment_named(Some(table), fragment)?;
+        let (id, kept, since) = (found.id, self.site_named(site)?, self.next_version());
+        if !self.co_located_tables(id).iter().any(|table| table.fragments[at].lost) {
+            return Err(state(format!("fragment \"{fragment}\" is not lost")));
+        }
+        if !found.fragments[at].copies().any(|copy| copy == kept) {
+            return Err(state(format!("fragment \"{fragment}\" has no replica on site \"{site}\"")));
+        }
+        self.change_together(id, at, |fragment| {
+            fragment.lost = false;
+            let Some(copy) = fragment.behind.remove(&kept) else { return Ok(()) };
+            fragment.replicas.clone().into_iter().for_each(|other| mark_stale(fragment, other, since));
+            fragment.joining.insert(kept, copy);
+            promote(fragment, kept)
+        })
+    }
+
+    /// Rejects commands that would copy the rows of a lost fragment, or place new rows beside them.
+    pub(super) fn check_lost_unchanged(&self, before: &Catalog, command: &CatalogCommand) -> Result<()> {
+        for (table, fragment) in self.lost_fragments() {
+            let gains_child = |child: &Arc<Table>| {
+                !before.tables.contains_key(&child.id)
+                    && matches!(child.fragmentation, Fragmentation::Derived { parent, .. } if parent == table.id)
+            };
+            let splits = matches!(command, CatalogCommand::Succession { .. }) && table.splitting.succession.is_some();
+            if !fragment.joining.is_empty() || splits || self.tables.values().any(gains_child) {
+                table.check_not_lost(fragment)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn lose_copy(fragment: &mut Fragment, site: SiteId, since: CatalogVersion) {
+    if fragment.replicas != [site] {
+        return mark_stale(fragment, site, since);
+    }
+    fragment.lost = true;
+    let joining: Vec<SiteId> = fragment.joining.keys().copied().collect();
+    joining.into_iter().for_each(|other| mark_stale(fragment, other, since));
+}

@@ -1,0 +1,157 @@
+//! Repairs: taking the replicas of a site that has lost data out of service, REBUILD FRAGMENT, and ACCEPT DATA LOSS.
+//!
+//! Invariant: only ACCEPT DATA LOSS puts a replica that may lack committed rows back into service.
+
+use super::{aside, orders, patience};
+use crate::node::Node;
+use crate::term::Question;
+use crate::transaction::columns_of;
+use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Replication, Result, SiteId, Table};
+use atoll_ports::cluster::Cluster as _;
+use atoll_ports::repair::{LossScope, Repair};
+use atoll_ports::site::{BranchOptions, Replica};
+use futures::TryStreamExt as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long another node waits for the leader to finish a repair, which may copy a whole fragment.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// Records that a site has lost committed writes. Its replicas catch up from the others, and fragments that have no
+/// other serving replica return an error from now on.
+pub(crate) async fn report_lost_site(node: &Arc<Node>, site: SiteId) -> Result<()> {
+    let name = node.catalog().site_name(site);
+    aside::change(node, CatalogCommand::LoseSite { site: name.clone() }).await?;
+    let lost = node.catalog().lost_fragments().filter(|(_, fragment)| fragment.replicas == [site]).count();
+    if lost == 0 {
+        tracing::warn!(site = name, "a site has lost data; its replicas are rebuilt from the others");
+    } else {
+        let hint = "atoll.replicas lists them. ACCEPT DATA LOSS puts them back into service.";
+        tracing::error!(site = name, fragments = lost, hint, "a site has lost the only good replica of fragments");
+    }
+    Ok(())
+}
+
+/// Carries out a repair on the leading node.
+pub(crate) async fn repair(node: &Arc<Node>, repair: Repair) -> Result<Vec<String>> {
+    if let Some(term) = node.follows() {
+        return term.ask_within(term.links().lead(), &Question::Repair(repair), REPAIR_TIMEOUT).await;
+    }
+    node.check_majority()?;
+    let catalog = node.catalog();
+    match repair {
+        Repair::Rebuild { table, fragment, site, wait } => {
+            let (table, at) = catalog.fragment_named(table.as_deref(), &fragment)?;
+            rebuild(node, catalog.root_of(table), at, site_named(&catalog, &site)?, wait).await?;
+            Ok(vec![])
+        }
+        Repair::AcceptLoss(scope) => accept_losses(node, &catalog, &scope).await,
+    }
+}
+
+async fn rebuild(node: &Arc<Node>, table: &Arc<Table>, at: usize, site: SiteId, wait: bool) -> Result<()> {
+    let fragment = &table.fragments[at];
+    match table.replication {
+        Replication::All => {
+            let site = node.catalog().site_name(site);
+            let (table, fragment) = (table.name.clone(), fragment.name.clone());
+            aside::change(node, CatalogCommand::RebuildCopy { table, fragment, site }).await?;
+        }
+        Replication::Quorum => return Err(Error::internal("GROUPS")),
+        Replication::Leaderless(_) => return Err(Error::internal("LEADERLESS")),
+    }
+    if wait { orders::wait_for(node, (fragment.id, site), &fragment.name).await } else { Ok(()) }
+}
+
+async fn accept_losses(node: &Arc<Node>, catalog: &Catalog, scope: &LossScope) -> Result<Vec<String>> {
+    let mut keep = None;
+    let (fragments, nothing_lost): (Vec<(&Arc<Table>, usize)>, String) = match scope {
+        LossScope::Fragment { table, fragment, keep: site } => {
+            keep = site.as_ref().map(|site| site_named(catalog, site)).transpose()?;
+            let found = catalog.fragment_named(table.as_deref(), fragment)?;
+            (vec![found], format!("fragment \"{fragment}\" is not lost"))
+        }
+        LossScope::Table(name) => {
+            let missing = || Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist"));
+            let table = catalog.table(name).ok_or_else(missing)?;
+            (positions(table).collect(), format!("table \"{name}\" has no lost fragment"))
+        }
+        LossScope::Site(name) => {
+            let site = site_named(catalog, name)?;
+            let stores = |copy: SiteId| copy == site || catalog.stored_at(copy).contains(&site);
+            let all = catalog.tables.values().flat_map(positions);
+            let there = all.filter(|(table, at)| table.fragments[*at].copies().any(stores));
+            (there.collect(), format!("site \"{name}\" has no lost fragment"))
+        }
+    };
+    let mut outcomes = vec![];
+    for (table, at) in fragments {
+        outcomes.extend(accept_loss(node, table, at, keep).await?);
+    }
+    if outcomes.is_empty() {
+        return Err(Error::new(ErrorKind::NotInPrerequisiteState, nothing_lost));
+    }
+    Ok(outcomes)
+}
+
+/// Accepts the loss of one fragment, and describes the result. Returns `None` if the fragment is not lost.
+async fn accept_loss(node: &Arc<Node>, table: &Arc<Table>, at: usize, keep: Option<SiteId>) -> Result<Option<String>> {
+    let fragment = &table.fragments[at];
+    let subject = format!("fragment \"{}\" of table \"{}\"", fragment.name, table.name);
+    // The loss may just have been accepted together with that of a co-located fragment.
+    let catalog = node.catalog();
+    let Some((table, at)) = catalog.fragment_by_id(fragment.id).filter(|(table, at)| table.fragments[*at].lost) else {
+        return Ok(None);
+    };
+    let (rows, site) = match keep {
+        Some(site) => (None, site),
+        None => fullest_replica(node, &catalog, table, at).await.map(|(rows, site)| (Some(rows), site))?,
+    };
+    let site = catalog.site_name(site);
+    let (table, fragment) = (table.name.clone(), fragment.name.clone());
+    aside::change(node, CatalogCommand::AcceptLoss { table, fragment, site: site.clone() }).await?;
+    tracing::warn!(site, rows, "accepted the loss of data in {subject}");
+    let rows = rows.map_or_else(|| "rows".to_owned(), |rows| format!("{rows} rows"));
+    Ok(Some(format!("{subject} serves again with the {rows} on site \"{site}\"")))
+}
+
+/// The number of rows and the site of the replica that has the most rows, counting co-located tables too.
+async fn fullest_replica(node: &Node, catalog: &Catalog, table: &Arc<Table>, at: usize) -> Result<(usize, SiteId)> {
+    let fragment = &table.fragments[at];
+    let mut fullest: Option<(usize, usize, SiteId)> = None;
+    for site in fragment.copies() {
+        let (mut total, mut own) = (0, 0);
+        for related in catalog.co_located_tables(table.id) {
+            let replica = Replica { site, fragment: related.fragments[at].id, table: related.clone() };
+            let rows = count_rows(node, &replica).await.map_err(|error| {
+                let (fragment, site) = (&fragment.name, catalog.site_name(site));
+                Error::new(error.kind(), format!("could not read the replica of \"{fragment}\" on site \"{site}\""))
+                    .detail(error.message().to_owned())
+                    .hint("Start that site, or name the replica to keep: ACCEPT DATA LOSS FOR FRAGMENT … USING site.")
+            })?;
+            total += rows;
+            own = if related.id == table.id { rows } else { own };
+        }
+        if fullest.is_none_or(|(most, ..)| total > most) {
+            fullest = Some((total, own, site));
+        }
+    }
+    fullest.map(|(_, rows, site)| (rows, site)).ok_or_else(|| Error::internal("a fragment without a replica"))
+}
+
+async fn count_rows(node: &Node, replica: &Replica) -> Result<usize> {
+    let branch = node.sites.get(replica.site)?.site.begin(BranchOptions { read_only: true, ..patience() }).await?;
+    let keys = columns_of(&*branch, replica, None, &replica.table.key_positions())?;
+    let rows = keys.try_fold(0, async |rows, chunk| Ok(rows + chunk.len())).await;
+    branch.rollback();
+    rows
+}
+
+fn positions(table: &Arc<Table>) -> impl Iterator<Item = (&Arc<Table>, usize)> {
+    (0..table.fragments.len()).map(move |at| (table, at))
+}
+
+fn site_named(catalog: &Catalog, name: &str) -> Result<SiteId> {
+    let missing = || Error::new(ErrorKind::UndefinedObject, format!("site \"{name}\" does not exist"));
+    catalog.site(name).map(|site| site.id).ok_or_else(missing)
+}

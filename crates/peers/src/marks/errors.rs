@@ -1,0 +1,40 @@
+//! The errors that tell an operator about stale stores.
+//!
+//! Invariant: each error names the node concerned and the next step.
+
+use atoll_model::{ClusterId, Error, ErrorKind, NodeId};
+
+pub(super) fn wrong_node(owner: NodeId, me: NodeId) -> Error {
+    let message = format!("the data directory belongs to node {owner}, not to node {me}");
+    Error::new(ErrorKind::NotInPrerequisiteState, message)
+        .hint(format!("Start it with --node-id {owner}, or give node {me} its own or an empty data directory."))
+}
+
+pub(super) fn diverged(node: NodeId, peer: NodeId) -> Error {
+    let message = format!("this node has stopped serving because node {node} has run with an outdated data directory");
+    Error::new(ErrorKind::CannotConnectNow, message)
+        .detail(format!(
+            "This node and node {peer} know different histories of node {node}, so each may hold commits that the \
+             other lacks."
+        ))
+        .hint(
+            "Stop all nodes and decide which history to keep: see \"Lost and restored disks\" in the manual. No data \
+             directory has been changed by this check.",
+        )
+}
+
+pub(super) fn second_cluster(me: NodeId, ours: ClusterId, theirs: ClusterId, caller: NodeId, address: &str) -> Error {
+    let message = format!("this node has stopped serving because another cluster has a node {me} at its address");
+    Error::new(ErrorKind::CannotConnectNow, message)
+        .detail(format!(
+            "This node founded cluster {ours}, but node {caller} of cluster {theirs} calls it as a member."
+        ))
+        .hint(format!(
+            "To rejoin that cluster, start this node with an empty data directory and --join {address}. To keep the \
+             new cluster, stop the nodes of the old one and restart this node."
+        ))
+}
+
+pub(super) fn not_compared(peer: NodeId) -> Error {
+    Error::new(ErrorKind::SiteUnavailable, format!("could not compare high-water marks with node {peer}"))
+}

@@ -1,0 +1,376 @@
+//! The driver of [`atoll_protocol::marks`]: stores this node's high-water mark and compares marks with its peers.
+//!
+//! Marks travel outside Raft, because a node must know whether its store is current before it votes.
+//!
+//! Invariant: this node's mark is durable before any peer hears of it.
+
+mod errors;
+mod state;
+
+pub use atoll_protocol::marks::{Phase, Verdict};
+pub use state::{FormerCluster, Roster};
+
+use crate::consensus::{Consensus, Member, StoredState};
+use crate::membership::Run;
+use crate::records::Records;
+use crate::{timestamps, wire};
+use async_trait::async_trait;
+use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
+use atoll_ports::transport::{Answerer, Failure, Service, Transport};
+use atoll_storage::Store;
+use bytes::Bytes;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use state::{Record, State};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+/// How often the mark advances. A rollback by less than this can go unnoticed.
+pub const MARK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long a comparison with a peer entitles it to send requests.
+const COMPARISON_TTL: Duration = Duration::from_secs(6);
+
+/// How soon a peer that did not respond is called again.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The timeout where a request or a shutdown waits for the comparison.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// The name of the record in the store.
+const RECORD: &str = "marks";
+
+/// This node's high-water marks. It has to answer [`Service::Marks`].
+pub struct Marks {
+    store: Arc<Store>,
+    records: Records,
+    transport: Arc<dyn Transport>,
+    /// Addresses to call while the node has no run, besides those of the members.
+    seeds: Vec<String>,
+    state: Mutex<State>,
+    /// The members according to Raft, once it runs.
+    members: OnceLock<watch::Receiver<Vec<Member>>>,
+    /// Signals changes of the state.
+    changed: watch::Sender<()>,
+    writing: tokio::sync::Mutex<()>,
+    /// Held while a request waits for a comparison, so that a burst of requests causes one call.
+    comparing: tokio::sync::Mutex<()>,
+}
+
+impl Marks {
+    /// Reads the marks of a store.
+    ///
+    /// # Errors
+    /// `NotInPrerequisiteState`: the store belongs to another node; those of the store.
+    pub fn open(
+        me: NodeId,
+        store: &Arc<Store>,
+        stored: &StoredState,
+        transport: Arc<dyn Transport>,
+        seeds: Vec<String>,
+    ) -> Result<Arc<Marks>> {
+        let records = Records::open(store)?;
+        let state = Mutex::new(State::new(me, records.read(RECORD)?, stored)?);
+        Ok(Arc::new(Marks {
+            store: store.clone(),
+            records,
+            transport,
+            seeds,
+            state,
+            members: OnceLock::new(),
+            changed: watch::Sender::default(),
+            writing: tokio::sync::Mutex::default(),
+            comparing: tokio::sync::Mutex::default(),
+        }))
+    }
+
+    /// Compares marks with all peers once, and then keeps doing so in the background until it is dropped.
+    pub async fn start(self: &Arc<Self>) {
+        self.compare_all(false, RPC_TIMEOUT).await;
+        tokio::spawn(run(Arc::downgrade(self)));
+    }
+
+    /// The cluster that this node belongs to or is joining.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.state.lock().cluster
+    }
+
+    /// The members of the cluster, as far as this node knows.
+    pub fn roster(&self) -> Roster {
+        self.state.lock().roster.clone()
+    }
+
+    /// The phase of this node's store.
+    pub fn phase(&self) -> Phase {
+        self.state.lock().record.table.phase()
+    }
+
+    /// True if the cluster has seen a later state of this node's store.
+    pub fn is_stale(&self) -> bool {
+        self.state.lock().record.table.is_stale()
+    }
+
+    /// The voters that keep this node from a verdict: those whose stores are stale or empty, and those that have not
+    /// responded.
+    pub fn missing_voters(&self) -> (Vec<NodeId>, Vec<NodeId>) {
+        self.state.lock().missing_voters()
+    }
+
+    /// True if marks were compared with this peer recently.
+    pub fn is_in_contact(&self, peer: NodeId) -> bool {
+        self.state.lock().compared.get(&peer).is_some_and(|at| at.elapsed() < COMPARISON_TTL)
+    }
+
+    /// The verdict about this node's store, if there is one yet.
+    pub fn verdict(&self) -> Option<Verdict> {
+        self.state.lock().verdict
+    }
+
+    /// Waits for the verdict.
+    pub async fn wait_for_verdict(&self) -> Verdict {
+        self.wait_for(|state| state.verdict).await
+    }
+
+    /// Waits until a cluster calls this node as one of its members. Only for a node without a cluster.
+    pub async fn wait_for_caller(&self) -> FormerCluster {
+        self.wait_for(|state| state.caller.clone()).await
+    }
+
+    /// Waits until this node must stop serving, and returns the reason.
+    pub async fn wait_for_conflict(&self) -> Error {
+        self.wait_for(|state| state.conflict.clone()).await
+    }
+
+    /// The cluster that this node has begun to rejoin.
+    pub fn rejoins(&self) -> Option<FormerCluster> {
+        self.state.lock().record.rejoins.clone()
+    }
+
+    /// Records that this node founds a cluster.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub async fn begin_founding(&self, cluster: ClusterId) -> Result<()> {
+        self.update(|record| record.is_founder = true).await?;
+        self.state.lock().cluster = Some(cluster);
+        Ok(())
+    }
+
+    /// Records that this node joins a cluster without any consensus state.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub async fn begin_joining(&self, cluster: Option<ClusterId>) -> Result<()> {
+        self.update(|record| record.table.begin_joining()).await?;
+        self.state.lock().cluster = cluster;
+        Ok(())
+    }
+
+    /// Discards everything in a stale store that the node had promised to others: its Raft state and its share of the
+    /// timestamp service. Rows stay. `caller` is the cluster to rejoin; `None` means the store's own.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub async fn begin_rejoining(&self, caller: Option<FormerCluster>) -> Result<()> {
+        let former = caller.or_else(|| self.state.lock().former_cluster());
+        let former = former.ok_or_else(|| Error::internal("a node without a cluster cannot rejoin one"))?;
+        // In this order, a crash at any point leaves a store that is either still stale or knows whom to rejoin.
+        self.update(|record| record.rejoins = Some(former.clone())).await?;
+        timestamps::retire(&self.records).await?;
+        StoredState::erase(&self.store).await?;
+        self.state.lock().roster = Roster::default();
+        self.begin_joining(Some(former.id)).await
+    }
+
+    /// Takes the members of the cluster from Raft from now on.
+    pub fn follow(&self, consensus: &Consensus) {
+        self.members.get_or_init(|| consensus.changes());
+    }
+
+    /// Begins this node's run once it is a member, and sends the new mark to its peers. `index` is the last entry of
+    /// the cluster's log that the node has applied.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub async fn begin_run(&self, cluster: ClusterId, index: u64) -> Result<Run> {
+        self.state.lock().cluster = Some(cluster);
+        if self.phase() == Phase::Joining {
+            // The peers know the number of the last run with the previous store.
+            self.compare_all(false, RPC_TIMEOUT).await;
+        }
+        let last_run = self.state.lock().record.table.last_run();
+        let (run, id) = (Run::begin_after(&self.store, last_run).await?, rand::random());
+        let begin = |record: &mut Record| {
+            if record.table.phase() == Phase::Joining {
+                record.table.joined(index);
+            }
+            record.table.begin_run(run.number, id);
+            record.rejoins = None;
+        };
+        self.update(begin).await?;
+        self.state.lock().is_running = true;
+        self.compare_all(true, SHORT_TIMEOUT).await;
+        Ok(run)
+    }
+
+    /// Records that the catalog relies on no stale replica in this store.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub async fn rebuilt(&self) -> Result<()> {
+        self.update(|record| record.table.rebuilt()).await
+    }
+
+    /// Records the last mark of an orderly stop, and sends it to the peers.
+    pub async fn stop(&self) {
+        self.advance().await;
+        self.state.lock().is_running = false;
+        self.compare_all(true, SHORT_TIMEOUT).await;
+    }
+
+    /// Checks that a peer may send requests. After a network partition, this compares marks before the first request
+    /// is served, so that two sides with different pasts cannot overwrite each other.
+    ///
+    /// # Errors
+    /// `SiteUnavailable`: the marks could not be compared; the conflict, if there is one.
+    pub async fn admit(&self, peer: NodeId) -> Result<()> {
+        if self.is_admitted(peer)? {
+            return Ok(());
+        }
+        let compare = async {
+            let _one_at_a_time = self.comparing.lock().await;
+            let address = self.state.lock().peers().remove(&peer);
+            if let Some(address) = address.filter(|_| !self.is_in_contact(peer)) {
+                self.compare(Some(peer), &address, false, SHORT_TIMEOUT).await;
+            }
+        };
+        // The state shows whether the comparison succeeded.
+        let _ = timeout(SHORT_TIMEOUT, compare).await;
+        if self.is_admitted(peer)? { Ok(()) } else { Err(errors::not_compared(peer)) }
+    }
+
+    fn is_admitted(&self, peer: NodeId) -> Result<bool> {
+        let has_marks = {
+            let state = self.state.lock();
+            state.conflict.clone().map_or(Ok(()), Err)?;
+            state.record.table.histories().contains_key(&peer)
+        };
+        Ok(!has_marks || self.is_in_contact(peer))
+    }
+
+    async fn wait_for<T>(&self, look: impl Fn(&State) -> Option<T>) -> T {
+        let mut changes = self.changed.subscribe();
+        loop {
+            if let Some(found) = look(&self.state.lock()) {
+                return found;
+            }
+            // The sender is a field of `self`, so this cannot fail.
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// Changes the state, after bringing its members up to date.
+    fn with_state<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let roster = self.members.get().map(|members| Roster::of(&members.borrow()));
+        let mut state = self.state.lock();
+        if let Some(roster) = roster.filter(|roster| !roster.addresses.is_empty()) {
+            state.roster = roster;
+        }
+        let result = change(&mut state);
+        self.changed.send_replace(());
+        result
+    }
+
+    /// Applies a change to the stored record first, and then to the one that reports are made from.
+    async fn update(&self, change: impl Fn(&mut Record)) -> Result<()> {
+        let _one_at_a_time = self.writing.lock().await;
+        let mut record = {
+            let mut state = self.state.lock();
+            state.is_dirty = false;
+            state.record.clone()
+        };
+        change(&mut record);
+        let written = self.records.write(RECORD, &record).await;
+        let mut state = self.state.lock();
+        state.is_dirty |= written.is_err();
+        written.map(|()| change(&mut state.record))
+    }
+
+    /// Advances this node's mark if it runs, and stores what it has learned about the others.
+    async fn advance(&self) {
+        let (ticks, is_dirty) = self.with_state(|state| (state.is_running && state.conflict.is_none(), state.is_dirty));
+        let written = match (ticks, is_dirty) {
+            (true, _) => self.update(|record| record.table.tick()).await,
+            (false, true) => self.update(|_| {}).await,
+            (false, false) => Ok(()),
+        };
+        if let Err(error) = written {
+            tracing::debug!(%error, "could not store the high-water marks");
+        }
+    }
+
+    async fn compare_all(&self, flush: bool, within: Duration) {
+        self.compare_with(|_| true, flush, within).await;
+    }
+
+    async fn compare_with(&self, is_due: impl Fn(Option<Instant>) -> bool, flush: bool, within: Duration) {
+        let targets: Vec<(Option<NodeId>, String)> = self.with_state(|state| {
+            let peers = state.peers();
+            let needs_seeds = !state.is_running && state.cluster.is_some();
+            let seeds = self.seeds.iter().filter(|seed| needs_seeds && !peers.values().any(|known| known == *seed));
+            let seeds: Vec<_> = seeds.map(|seed| (None, seed.clone())).collect();
+            let due = peers.into_iter().filter(|(peer, _)| is_due(state.compared.get(peer).copied()));
+            due.map(|(peer, address)| (Some(peer), address)).chain(seeds).collect()
+        });
+        join_all(targets.iter().map(|(peer, address)| self.compare(*peer, address, flush, within))).await;
+        self.with_state(State::decide);
+    }
+
+    async fn compare(&self, peer: Option<NodeId>, address: &str, flush: bool, within: Duration) {
+        let exchange = async {
+            let request = wire::encode(&self.with_state(|state| state.report(peer, flush)));
+            let request = request.map_err(Failure::Unreached)?;
+            let response = self.transport.ask(address, Service::Marks, request, within).await?;
+            wire::decode(&response).map_err(Failure::Lost)
+        };
+        match (exchange.await, peer) {
+            (Ok(report), _) => self.with_state(|state| state.receive(report)),
+            (Err(Failure::Answered(error)), Some(peer)) if error.kind() == ErrorKind::NotSupported => {
+                self.with_state(|state| state.receive_unsupported(peer));
+            }
+            // The peer is called again in the next round.
+            (Err(_), _) => {}
+        }
+    }
+}
+
+/// Advances the mark every [`MARK_INTERVAL`]. In between, it retries the peers that have not heard of it.
+async fn run(marks: Weak<Marks>) {
+    let mut advanced = Instant::now();
+    loop {
+        sleep(RETRY_DELAY).await;
+        let Some(marks) = marks.upgrade() else { return };
+        if advanced.elapsed() >= MARK_INTERVAL {
+            marks.advance().await;
+            advanced = Instant::now();
+        }
+        marks.compare_with(|last| last.is_none_or(|last| last < advanced), false, RPC_TIMEOUT).await;
+    }
+}
+
+#[async_trait]
+impl Answerer for Marks {
+    async fn answer(&self, _: NodeId, request: Bytes) -> Result<Bytes> {
+        let report: state::Report = wire::decode(&request)?;
+        let flush = report.flush;
+        self.with_state(|state| state.receive(report));
+        if flush {
+            self.update(|_| {}).await?;
+        }
+        wire::encode(&self.with_state(|state| state.report(None, false)))
+    }
+}

@@ -1,0 +1,200 @@
+//! What a node knows about high-water marks: its stored record, and what its peers have reported since it started.
+//!
+//! Invariant: reports of other clusters never change the mark table.
+
+use super::errors;
+use crate::consensus::{Member, StoredState};
+use atoll_model::{ClusterId, Error, NodeId, Result};
+use atoll_protocol::marks::{Conflict, Histories, MarkTable, Phase, Verdict};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::time::Instant;
+
+/// The members of a cluster.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+pub struct Roster {
+    /// The address of each member.
+    pub addresses: BTreeMap<NodeId, String>,
+    /// The members that vote.
+    pub voters: BTreeSet<NodeId>,
+}
+
+impl Roster {
+    pub(super) fn of(members: &[Member]) -> Roster {
+        Roster {
+            addresses: members.iter().map(|member| (member.node, member.address.clone())).collect(),
+            voters: members.iter().filter(|member| member.voter).map(|member| member.node).collect(),
+        }
+    }
+}
+
+/// A cluster that counts this node as a member, although the store has no consensus state of it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FormerCluster {
+    /// Its id.
+    pub id: ClusterId,
+    /// Its members.
+    pub roster: Roster,
+}
+
+/// The durable part of the state.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) table: MarkTable,
+    /// Set until the node has rejoined, so that a restart does not found a new cluster.
+    pub(super) rejoins: Option<FormerCluster>,
+    /// The node founded its cluster, which is a mistake if another cluster already had a member with its id.
+    pub(super) is_founder: bool,
+}
+
+/// The only message: both the request and the response.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Report {
+    from: NodeId,
+    /// The member that the sender expects at the address that it called.
+    to: Option<NodeId>,
+    cluster: Option<ClusterId>,
+    roster: Roster,
+    histories: Histories,
+    /// The sender has consensus state that is not known to be stale.
+    is_witness: bool,
+    /// The receiver stores the histories before it responds.
+    pub(super) flush: bool,
+}
+
+pub(super) struct State {
+    pub(super) record: Record,
+    /// The record differs from the stored one.
+    pub(super) is_dirty: bool,
+    pub(super) cluster: Option<ClusterId>,
+    /// The members according to this node's consensus state.
+    pub(super) roster: Roster,
+    /// The members according to the last witness, which may know of changes that this node has missed.
+    reported: Roster,
+    witnesses: BTreeSet<NodeId>,
+    /// When marks were last compared with each peer.
+    pub(super) compared: BTreeMap<NodeId, Instant>,
+    /// Final once it is set.
+    pub(super) verdict: Option<Verdict>,
+    /// This process has begun its run, so its mark advances.
+    pub(super) is_running: bool,
+    pub(super) caller: Option<FormerCluster>,
+    /// Why this node must stop serving.
+    pub(super) conflict: Option<Error>,
+}
+
+impl State {
+    pub(super) fn new(me: NodeId, record: Option<Record>, stored: &StoredState) -> Result<State> {
+        // What a failed attempt to join has learned does not apply to the next cluster.
+        let record = record.filter(|record| stored.cluster().is_some() || record.rejoins.is_some());
+        let record = record.unwrap_or_else(|| Record { table: MarkTable::new(me), rejoins: None, is_founder: false });
+        if record.table.node() != me {
+            return Err(errors::wrong_node(record.table.node(), me));
+        }
+        Ok(State {
+            cluster: stored.cluster().or(record.rejoins.as_ref().map(|former| former.id)),
+            roster: Roster::of(stored.members()),
+            reported: record.rejoins.as_ref().map(|former| former.roster.clone()).unwrap_or_default(),
+            caller: record.rejoins.clone(),
+            record,
+            is_dirty: false,
+            witnesses: BTreeSet::new(),
+            compared: BTreeMap::new(),
+            verdict: None,
+            is_running: false,
+            conflict: None,
+        })
+    }
+
+    fn me(&self) -> NodeId {
+        self.record.table.node()
+    }
+
+    /// The other members and their addresses.
+    pub(super) fn peers(&self) -> BTreeMap<NodeId, String> {
+        let mut peers = self.roster.addresses.clone();
+        if !self.is_running {
+            peers.extend(self.reported.addresses.clone());
+        }
+        peers.remove(&self.me());
+        peers
+    }
+
+    pub(super) fn report(&self, to: Option<NodeId>, flush: bool) -> Report {
+        let table = &self.record.table;
+        Report {
+            from: self.me(),
+            to,
+            cluster: self.cluster,
+            roster: self.roster.clone(),
+            histories: table.histories().clone(),
+            is_witness: self.roster.voters.contains(&self.me()) && !table.is_stale(),
+            flush,
+        }
+    }
+
+    /// Takes a peer's report into account.
+    pub(super) fn receive(&mut self, report: Report) {
+        let Some(theirs) = report.cluster else { return };
+        if self.cluster == Some(theirs) {
+            return self.compare(report);
+        }
+        if report.to != Some(self.me()) || !report.is_witness {
+            return;
+        }
+        match self.cluster {
+            None => self.caller = Some(FormerCluster { id: theirs, roster: report.roster }),
+            Some(ours) if self.record.is_founder => {
+                let address = report.roster.addresses.get(&report.from).map_or("", String::as_str);
+                let error = errors::second_cluster(self.me(), ours, theirs, report.from, address);
+                self.conflict.get_or_insert(error);
+            }
+            Some(_) => {}
+        }
+    }
+
+    fn compare(&mut self, report: Report) {
+        let is_in_use = self.is_running || self.verdict == Some(Verdict::Current);
+        let before = self.record.table.clone();
+        if let Err(Conflict(node)) = self.record.table.merge(&report.histories, is_in_use) {
+            self.conflict.get_or_insert_with(|| errors::diverged(node, report.from));
+            return;
+        }
+        self.is_dirty |= self.record.table != before;
+        self.compared.insert(report.from, Instant::now());
+        if report.is_witness {
+            self.witnesses.insert(report.from);
+            self.reported = report.roster;
+        } else {
+            self.witnesses.remove(&report.from);
+        }
+    }
+
+    /// A peer runs a release without marks. It knows nothing against this store, and must not block an upgrade.
+    pub(super) fn receive_unsupported(&mut self, peer: NodeId) {
+        self.witnesses.insert(peer);
+        self.compared.insert(peer, Instant::now());
+    }
+
+    /// Decides about the store if enough voters have reported. Call it only after trying all peers: the one that
+    /// knows the newest mark may be the slowest to respond.
+    pub(super) fn decide(&mut self) {
+        if self.verdict.is_some() || self.conflict.is_some() || self.record.table.phase() == Phase::Joining {
+            return;
+        }
+        let decide = |roster: &Roster| self.record.table.verdict(&roster.voters, &self.witnesses);
+        self.verdict = decide(&self.roster).or_else(|| decide(&self.reported));
+    }
+
+    /// The cluster that this node has to rejoin because its store is stale.
+    pub(super) fn former_cluster(&self) -> Option<FormerCluster> {
+        let roster = Roster { addresses: self.peers(), voters: self.reported.voters.clone() };
+        Some(FormerCluster { id: self.cluster?, roster })
+    }
+
+    /// The voters that have reported but are stale or empty themselves, and those that have not reported.
+    pub(super) fn missing_voters(&self) -> (Vec<NodeId>, Vec<NodeId>) {
+        let others = self.roster.voters.iter().copied().filter(|node| *node != self.me());
+        others.filter(|node| !self.witnesses.contains(node)).partition(|node| self.compared.contains_key(node))
+    }
+}

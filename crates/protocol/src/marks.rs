@@ -1,0 +1,277 @@
+//! High-water marks: how a cluster notices that a node has returned with an empty or older store.
+//!
+//! Every store keeps a [`History`] of the runs of its node, and extends it at each start, at each orderly stop and
+//! every few seconds. Nodes exchange all the histories that they know. Two versions of one node's history compare
+//! like two PostgreSQL timelines:
+//!
+//! | the store's version, compared with a peer's | meaning |
+//! |---|---|
+//! | contains it | the store is current |
+//! | is contained in it | the store is stale: it was replaced, or restored from a copy |
+//! | neither | a stale store has run unnoticed, so the cluster has two incompatible pasts |
+//!
+//! A counter alone could not show the last case, because a stale store that keeps running overtakes the old value.
+//!
+//! Invariant: a store begins a run only after a majority of the voters has reported nothing newer about it, or after
+//! it has rejoined the cluster in a new generation.
+
+use atoll_model::NodeId;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How many runs a history keeps. A version that is older than all of them is taken to be an ancestor.
+const MAX_RUNS: usize = 32;
+
+/// The identity of a node's store, and how far the store has got.
+///
+/// The default is the history of an empty store, and of a store that a release without marks has written.
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct History {
+    /// Grows whenever the node rejoins with a stale store. A higher generation supersedes all lower ones.
+    generation: u64,
+    runs: Vec<RunMark>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct RunMark {
+    number: u32,
+    /// Random, so that two copies of a store cannot produce the same run.
+    id: u64,
+    ticks: u64,
+}
+
+impl History {
+    /// True if `other` is this history or an earlier state of it.
+    fn contains(&self, other: &History) -> bool {
+        if self.generation != other.generation {
+            return self.generation > other.generation;
+        }
+        let Some(last) = other.runs.last() else { return true };
+        match self.runs.iter().find(|run| run.number == last.number) {
+            Some(run) => run.id == last.id && run.ticks >= last.ticks,
+            None => self.runs.len() == MAX_RUNS && last.number < self.runs[0].number,
+        }
+    }
+}
+
+/// The newest known history of each node.
+pub type Histories = BTreeMap<NodeId, History>;
+
+/// How far a store is on its way back into the cluster.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Phase {
+    /// Nothing is known against the store.
+    #[default]
+    Trusted,
+    /// The node joins the cluster without any consensus state.
+    Joining,
+    /// The node has joined, but the catalog still lists its old replicas as serving.
+    Rebuilding,
+}
+
+/// The result of comparing a store with what a majority knows about it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    /// The node may use its store.
+    Current,
+    /// The store is stale, and enough other voters are running to readmit the node.
+    Stale,
+}
+
+/// Two versions of this node's history cannot both be true.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Conflict(pub NodeId);
+
+/// What one node stores about itself and the others.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MarkTable {
+    me: NodeId,
+    phase: Phase,
+    /// The history of this store. The entry for this node in `known` is ahead of it if the store is stale.
+    own: History,
+    known: Histories,
+}
+
+impl MarkTable {
+    /// The table of a store that has none.
+    pub fn new(me: NodeId) -> MarkTable {
+        MarkTable { me, phase: Phase::default(), own: History::default(), known: Histories::new() }
+    }
+
+    /// The node that the store belongs to.
+    pub fn node(&self) -> NodeId {
+        self.me
+    }
+
+    /// The phase of the store.
+    pub fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    /// The histories to send to other nodes.
+    pub fn histories(&self) -> &Histories {
+        &self.known
+    }
+
+    /// True if the cluster has seen a later state of this store.
+    pub fn is_stale(&self) -> bool {
+        self.phase != Phase::Joining && self.known.get(&self.me).is_some_and(|known| !self.own.contains(known))
+    }
+
+    /// The number of this node's last run, with any store.
+    pub fn last_run(&self) -> Option<u32> {
+        Some(self.known.get(&self.me)?.runs.last()?.number)
+    }
+
+    /// Adds what a peer knows. `is_in_use` says that this node has already acted on its store.
+    ///
+    /// # Errors
+    /// A conflict, if a history has forked or if a store in use turns out to be stale. The table is then unchanged.
+    pub fn merge(&mut self, theirs: &Histories, is_in_use: bool) -> Result<(), Conflict> {
+        let mut newer = vec![];
+        for (node, history) in theirs {
+            let known = self.known.get(node);
+            if known.is_some_and(|known| known.contains(history)) {
+                continue;
+            }
+            let has_forked = known.is_some_and(|known| !history.contains(known));
+            let was_misused = *node == self.me && is_in_use && self.phase != Phase::Joining;
+            if has_forked || was_misused {
+                return Err(Conflict(*node));
+            }
+            newer.push((*node, history.clone()));
+        }
+        self.known.extend(newer);
+        Ok(())
+    }
+
+    /// Decides about the store, if enough `voters` have reported. `witnesses` are the other nodes that have reported
+    /// and whose own stores are not known to be stale.
+    pub fn verdict(&self, voters: &BTreeSet<NodeId>, witnesses: &BTreeSet<NodeId>) -> Option<Verdict> {
+        let is_stale = self.is_stale();
+        let counts = |node: &&NodeId| if **node == self.me { !is_stale } else { witnesses.contains(node) };
+        let has_majority = voters.iter().filter(counts).count() > voters.len() / 2;
+        has_majority.then_some(if is_stale { Verdict::Stale } else { Verdict::Current })
+    }
+
+    /// Records that the node has no consensus state and is about to join.
+    pub fn begin_joining(&mut self) {
+        self.phase = Phase::Joining;
+    }
+
+    /// Records that the node has joined, at this index of the cluster's log. The index keeps generations apart even
+    /// if no running node remembers the previous one.
+    pub fn joined(&mut self, index: u64) {
+        let previous = self.known.get(&self.me).map_or(0, |known| known.generation);
+        self.phase = Phase::Rebuilding;
+        self.own = History { generation: index.max(previous + 1), runs: vec![] };
+    }
+
+    /// Records that the catalog relies on no stale replica in this store.
+    pub fn rebuilt(&mut self) {
+        self.phase = Phase::Trusted;
+    }
+
+    /// Begins a run. Its number must be higher than [`MarkTable::last_run`].
+    pub fn begin_run(&mut self, number: u32, id: u64) {
+        let runs = &mut self.own.runs;
+        runs.push(RunMark { number, id, ticks: 0 });
+        runs.drain(..runs.len().saturating_sub(MAX_RUNS));
+        self.known.insert(self.me, self.own.clone());
+    }
+
+    /// Advances the mark of the current run.
+    pub fn tick(&mut self) {
+        if let Some(run) = self.own.runs.last_mut() {
+            run.ticks += 1;
+            self.known.insert(self.me, self.own.clone());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const A: NodeId = NodeId(1);
+    const B: NodeId = NodeId(2);
+    const C: NodeId = NodeId(3);
+
+    fn running(node: NodeId) -> MarkTable {
+        let mut table = MarkTable::new(node);
+        table.begin_run(10, u64::from(node.0));
+        table
+    }
+
+    fn verdict(table: &MarkTable, witnesses: &[NodeId]) -> Option<Verdict> {
+        table.verdict(&[A, B, C].into(), &witnesses.iter().copied().collect())
+    }
+
+    #[test]
+    fn a_current_store_needs_one_witness_and_a_stale_store_needs_two() -> Result<(), Conflict> {
+        let (mut a, mut b) = (running(A), running(B));
+        let mut copy = a.clone();
+        a.tick();
+        b.merge(a.histories(), true)?;
+        a.merge(b.histories(), false)?;
+        assert_eq!((verdict(&a, &[]), verdict(&a, &[B])), (None, Some(Verdict::Current)));
+        copy.merge(b.histories(), false)?;
+        assert_eq!((verdict(&copy, &[B]), verdict(&copy, &[B, C])), (None, Some(Verdict::Stale)));
+        Ok(())
+    }
+
+    #[test]
+    fn a_store_without_marks_is_adopted_unless_a_peer_knows_one() -> Result<(), Conflict> {
+        let (mut released, mut b) = (MarkTable::new(A), running(B));
+        released.merge(b.histories(), false)?;
+        assert!(!released.is_stale());
+        b.merge(running(A).histories(), true)?;
+        released.merge(b.histories(), false)?;
+        assert!(released.is_stale());
+        Ok(())
+    }
+
+    #[test]
+    fn a_stale_store_that_has_run_is_a_conflict_however_long_it_ran() -> Result<(), Conflict> {
+        let (mut a, mut b, mut c) = (running(A), running(B), running(C));
+        let mut copy = a.clone();
+        a.begin_run(11, 7);
+        b.merge(a.histories(), true)?;
+        copy.begin_run(11, 8);
+        (0..100).for_each(|_| copy.tick());
+        copy.begin_run(12, 9);
+        c.merge(copy.histories(), true)?;
+        let before = b.clone();
+        assert_eq!(b.merge(c.histories(), false), Err(Conflict(A)));
+        assert_eq!(b, before);
+        assert_eq!(c.merge(b.histories(), true), Err(Conflict(A)));
+        assert_eq!(copy.merge(b.histories(), false), Err(Conflict(A)));
+        Ok(())
+    }
+
+    #[test]
+    fn a_new_generation_supersedes_marks_that_arrive_late() -> Result<(), Conflict> {
+        let (mut a, mut b) = (running(A), running(B));
+        a.tick();
+        b.merge(a.histories(), true)?;
+        let mut blank = MarkTable::new(A);
+        blank.begin_joining();
+        blank.joined(5);
+        blank.begin_run(3, 1);
+        blank.merge(b.histories(), true)?;
+        b.merge(blank.histories(), true)?;
+        assert_eq!((blank.is_stale(), b.histories()[&A].generation), (false, 5));
+        assert_eq!(a.merge(b.histories(), true), Err(Conflict(A)), "the replaced store must stop");
+        Ok(())
+    }
+
+    #[test]
+    fn a_witness_that_missed_more_runs_than_are_kept_reports_no_conflict() -> Result<(), Conflict> {
+        let (mut a, mut b) = (running(A), running(B));
+        b.merge(a.histories(), true)?;
+        (11..100).for_each(|number| a.begin_run(number, u64::from(number)));
+        assert_eq!(a.own.runs.len(), MAX_RUNS);
+        a.merge(b.histories(), true)?;
+        b.merge(a.histories(), true)
+    }
+}
