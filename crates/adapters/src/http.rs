@@ -22,8 +22,8 @@ use url::{Position, Url};
 #[derive(Clone)]
 pub(crate) struct Origin {
     host: String,
-    pub(crate) port: u16,
-    pub(crate) tls: Option<TlsConnector>,
+    port: u16,
+    tls: Option<TlsConnector>,
 }
 
 impl Origin {
@@ -62,8 +62,12 @@ async fn exchange(
     sender.send_request(request).await.map_err(io::Error::other)
 }
 
-/// What verifies the server: an authority's file, or those that browsers know.
 fn connector(roots: Option<&str>) -> Result<TlsConnector, String> {
+    Ok(TlsConnector::from(Arc::new(tls_config(roots)?)))
+}
+
+/// Verifies servers with the certificate authorities in the file `roots`, or else with the public ones.
+pub(crate) fn tls_config(roots: Option<&str>) -> Result<ClientConfig, String> {
     let authorities = match roots {
         Some(file) => tls::roots(Path::new(file))?,
         None => RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() },
@@ -73,5 +77,5 @@ fn connector(roots: Option<&str>) -> Result<TlsConnector, String> {
         .map_err(|e| e.to_string())?
         .with_root_certificates(authorities)
         .with_no_client_auth();
-    Ok(TlsConnector::from(Arc::new(config)))
+    Ok(config)
 }

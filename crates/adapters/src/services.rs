@@ -21,12 +21,13 @@ pub struct Clients {
     files: PathBuf,
     brokers: Open<Kafka>,
     caches: Open<Redis>,
+    buckets: Open<S3>,
 }
 
 impl Clients {
     /// None yet. Blobs without a site are files in this directory.
     pub fn new(files: PathBuf) -> Self {
-        Clients { files, brokers: Mutex::default(), caches: Mutex::default() }
+        Clients { files, brokers: Mutex::default(), caches: Mutex::default(), buckets: Mutex::default() }
     }
 }
 
@@ -43,10 +44,8 @@ fn client<T>(open: &Open<T>, site: &Site, make: fn(&Site) -> Result<T>) -> Resul
 
 impl Services for Clients {
     fn objects(&self, site: Option<&Site>) -> Result<Arc<dyn ObjectStore>> {
-        Ok(match site {
-            Some(site) => Arc::new(S3::open(site)?),
-            None => Arc::new(Files::new(&self.files)),
-        })
+        let Some(site) = site else { return Ok(Arc::new(Files::new(&self.files))) };
+        Ok(client(&self.buckets, site, S3::open)?)
     }
 
     fn broker(&self, site: &Site) -> Result<Arc<dyn Broker>> {
@@ -60,5 +59,6 @@ impl Services for Clients {
     fn retain(&self, sites: &[&Site]) {
         self.brokers.lock().retain(|(site, _)| sites.contains(&site));
         self.caches.lock().retain(|(site, _)| sites.contains(&site));
+        self.buckets.lock().retain(|(site, _)| sites.contains(&site));
     }
 }

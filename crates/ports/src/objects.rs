@@ -12,6 +12,14 @@ pub type ObjectBytes = BoxStream<'static, Result<Bytes>>;
 /// A place of objects.
 #[async_trait]
 pub trait ObjectStore: Send + Sync {
+    /// Checks that a remote store is reachable and accepts the credentials.
+    ///
+    /// # Errors
+    /// `SiteUnavailable`, `InvalidPassword`.
+    async fn check(&self) -> Result<()> {
+        Ok(())
+    }
+
     /// Writes an object under a name that has none. It is there as a whole, and stays over a crash, when this returns; if it fails, or is given up, nothing is there under that name.
     ///
     /// # Errors

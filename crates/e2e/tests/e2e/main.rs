@@ -34,6 +34,7 @@ mod quorum;
 mod redis;
 mod releases;
 mod rest;
+mod s3;
 mod site_deadlocks;
 mod site_failover;
 mod site_servers;

@@ -391,14 +391,31 @@ fn check_options(engine: SiteEngine, options: &BTreeMap<String, String>) -> Resu
             }
         }
         SiteEngine::Quorum => drop(super::GroupOptions::of(options)?),
-        SiteEngine::S3 => {
-            let example = "url 'https://host/bucket', access_key '…', secret_key '…'";
-            check_names(engine, options, &["url", "access_key", "secret_key", "prefix"], &["region"], example)?;
-        }
+        SiteEngine::S3 => check_s3_options(options)?,
         SiteEngine::Kafka => check_names(engine, options, &["url"], &[], "url 'kafka://host:9092'")?,
         SiteEngine::Redis => check_names(engine, options, &["url", "prefix"], &[], "url 'redis://host:6379'")?,
     }
     Ok(())
+}
+
+/// An S3 site has either keys or the address of an instance metadata service.
+fn check_s3_options(options: &BTreeMap<String, String>) -> Result<()> {
+    let example = "url 'https://host/bucket', access_key '…', secret_key '…'";
+    let optional = ["session_token", "metadata_endpoint", "region", "url_style", "timeout"];
+    if !options.contains_key("metadata_endpoint") {
+        return check_names(
+            SiteEngine::S3,
+            options,
+            &["url", "access_key", "secret_key", "prefix"],
+            &optional,
+            example,
+        );
+    }
+    if let Some(key) = ["access_key", "secret_key", "session_token"].iter().find(|key| options.contains_key(**key)) {
+        let message = format!("options \"metadata_endpoint\" and \"{key}\" cannot be used together");
+        return Err(Error::new(ErrorKind::InvalidParameterValue, message));
+    }
+    check_names(SiteEngine::S3, options, &["url", "prefix"], &optional, example)
 }
 
 fn check_names(

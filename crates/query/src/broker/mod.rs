@@ -52,6 +52,10 @@ impl Outside {
                     Some(site) if site.engine == SiteEngine::Kafka => self.services()?.broker(site).map(drop),
                     // No query would ever tell that it is not reached.
                     Some(site) if site.engine == SiteEngine::Redis => self.services()?.cache(site)?.check().await,
+                    // ALTER SITE is not checked: it has to work while the store is down or its keys are being replaced.
+                    Some(site) if matches!(command, CatalogCommand::CreateSite { .. }) => {
+                        self.services()?.objects(Some(site))?.check().await
+                    }
                     Some(site) => self.services()?.objects(Some(site)).map(drop),
                     None => Ok(()),
                 }

@@ -1,0 +1,195 @@
+//! Blobs at an S3 store that is strict and has faults. Every request goes to a mock that the test starts on loopback.
+
+mod mock;
+
+use atoll_e2e::asking::{connect, refused, rows, run};
+use atoll_e2e::http::{Answer, request};
+use atoll_e2e::server::Atoll;
+use mock::{Fault, MockS3};
+use std::io;
+use std::time::{Duration, Instant};
+
+type TestResult = Result<(), Box<dyn std::error::Error>>;
+
+const KEYS: &str = "access_key 'key', secret_key 'secret'";
+
+fn create_site(mock: &MockS3, path: &str, options: &str) -> String {
+    format!("CREATE SITE media ENGINE s3 OPTIONS (url 'http://{}{path}', {options})", mock.address)
+}
+
+fn start(path: &str, options: &str) -> io::Result<(MockS3, Atoll)> {
+    let (mock, atoll) = (MockS3::start()?, Atoll::start());
+    run(&mut connect(&atoll), &create_site(&mock, path, options));
+    Ok((mock, atoll))
+}
+
+/// Bytes whose period does not divide the size of a part.
+fn content(length: usize) -> Vec<u8> {
+    let mut bytes = (0..251).collect::<Vec<u8>>().repeat(length.div_ceil(251));
+    bytes.truncate(length);
+    bytes
+}
+
+/// Stores a blob and returns its id.
+fn upload(atoll: &Atoll, bytes: &[u8]) -> io::Result<String> {
+    let answer = request(atoll.http_address(), &["POST /blobs", "Content-Type: image/png"], bytes)?;
+    assert_eq!(answer.status, 201, "{}", String::from_utf8_lossy(&answer.body));
+    answer.field("id").ok_or_else(|| io::Error::other("the response has no id"))
+}
+
+fn download(atoll: &Atoll, id: &str) -> io::Result<Answer> {
+    request(atoll.http_address(), &[&format!("GET /blobs/{id}")], &[])
+}
+
+fn round_trip(atoll: &Atoll, length: usize) -> TestResult {
+    let bytes = content(length);
+    let answer = download(atoll, &upload(atoll, &bytes)?)?;
+    assert!(answer.status == 200 && answer.body == bytes, "status {}, {} bytes", answer.status, answer.body.len());
+    Ok(())
+}
+
+#[test]
+fn uploads_have_equal_parts_and_a_content_length() -> TestResult {
+    let (mock, atoll) = start("/films", KEYS)?;
+    for length in [0, 8 << 20, (24 << 20) + 1] {
+        round_trip(&atoll, length)?;
+    }
+    assert_eq!(mock.state().objects.len(), 3);
+    Ok(())
+}
+
+#[test]
+fn transient_failures_are_retried() -> TestResult {
+    let (mock, atoll) = start("/films", KEYS)?;
+    for (fault, length) in [
+        (Fault::ErrorWithStatus200, 9 << 20),
+        (Fault::Unavailable("PUT"), 1000),
+        (Fault::Unavailable("GET"), 2000),
+        (Fault::Disconnect, 3000),
+    ] {
+        mock.state().fault = Some(fault);
+        round_trip(&atoll, length)?;
+        assert_eq!(mock.state().fault, None);
+    }
+    // The object of a duplicate blob is deleted again.
+    mock.state().fault = Some(Fault::Unavailable("DELETE"));
+    let id = upload(&atoll, b"twice")?;
+    assert_eq!(upload(&atoll, b"twice")?, id);
+    assert_eq!(mock.state().fault, None);
+    assert_eq!(mock.state().objects.len(), 5);
+    Ok(())
+}
+
+#[test]
+fn a_stalled_download_times_out_and_a_slow_one_does_not() -> TestResult {
+    let (mock, atoll) = start("/films", &format!("{KEYS}, timeout '2s'"))?;
+    let bytes = content(12_000);
+    let id = upload(&atoll, &bytes)?;
+    mock.state().fault = Some(Fault::Trickle);
+    assert_eq!(download(&atoll, &id)?.body, bytes);
+    mock.state().fault = Some(Fault::Stall);
+    assert!(download(&atoll, &id)?.body.len() < bytes.len());
+    assert_eq!(download(&atoll, &id)?.body, bytes);
+    Ok(())
+}
+
+#[test]
+fn a_read_returns_the_requested_bytes_or_an_error() -> TestResult {
+    let (mock, atoll) = start("/films", KEYS)?;
+    let bytes = content(1000);
+    let id = upload(&atoll, &bytes)?;
+    mock.state().fault = Some(Fault::IgnoreRange);
+    assert_eq!(download(&atoll, &id)?.body, bytes);
+    mock.state().fault = Some(Fault::IgnoreRange);
+    let part = request(atoll.http_address(), &[&format!("GET /blobs/{id}"), "Range: bytes=100-199"], &[])?;
+    assert_eq!(part.status, 503);
+
+    let is_reported = |kind: &str| rows(&mut connect(&atoll), "VERIFY").iter().any(|row| row.contains(kind));
+    mock.state().objects.values_mut().for_each(|object| object.truncate(600));
+    assert_eq!(download(&atoll, &id)?.status, 500);
+    assert!(is_reported(",unreadable,"));
+    mock.state().objects.clear();
+    assert!(is_reported(",missing,"));
+    Ok(())
+}
+
+#[test]
+fn connections_are_reused() -> TestResult {
+    let (mock, atoll) = start("/films", KEYS)?;
+    (1..=10).try_for_each(|length| round_trip(&atoll, length))?;
+    let connections = mock.state().connections;
+    assert!(connections < 10, "{connections} connections for 20 requests");
+    Ok(())
+}
+
+#[test]
+fn create_site_checks_the_credentials_and_the_bucket() -> TestResult {
+    let (mock, atoll) = (MockS3::start()?, Atoll::start());
+    let mut client = connect(&atoll);
+    let both = format!("{KEYS}, metadata_endpoint 'http://{}'", mock.address);
+    for (path, options, sqlstate) in [
+        ("/films", "access_key 'wrong', secret_key 'secret'", "28P01"),
+        ("/films", "access_key '', secret_key ''", "28P01"),
+        ("/films", "access_key 'temporary', secret_key 'secret'", "28P01"),
+        ("/missing", KEYS, "08006"),
+        ("", KEYS, "22023"),
+        ("/films", "region 'us-east-1'", "22023"),
+        ("/films", both.as_str(), "22023"),
+    ] {
+        assert_eq!(refused(&mut client, &create_site(&mock, path, options)).0, sqlstate, "{path}: {options}");
+    }
+    assert_eq!(rows(&mut client, "SELECT count(*) FROM atoll.sites WHERE name = 'media'"), ["0"]);
+    assert_eq!(mock.state().metadata_requests, 0);
+
+    // The permission to list the bucket is not required.
+    run(&mut client, &create_site(&mock, "/films", "access_key 'writer', secret_key 'secret'"));
+    assert!(mock.state().objects.is_empty());
+    round_trip(&atoll, 100)
+}
+
+#[test]
+fn a_session_token_and_a_virtual_host_url_work() -> TestResult {
+    let options = "url_style 'virtual_host', access_key 'temporary', secret_key 'secret', session_token 'token'";
+    let (mock, atoll) = start("", &format!("{options}, prefix 'p'"))?;
+    round_trip(&atoll, 100)?;
+    assert!(mock.state().objects.keys().all(|key| key.starts_with("p/")));
+    Ok(())
+}
+
+#[test]
+fn instance_credentials_come_from_the_configured_endpoint() -> TestResult {
+    let metadata = MockS3::start()?;
+    let (store, atoll) = start("/films", &format!("metadata_endpoint 'http://{}'", metadata.address))?;
+    assert!(metadata.state().metadata_requests > 0);
+    round_trip(&atoll, 100)?;
+    assert_eq!(store.state().objects.len(), 1);
+    assert_eq!(store.state().metadata_requests, 0);
+    Ok(())
+}
+
+/// The key is the prefix, a slash and the name for every prefix, so that existing objects stay readable.
+#[test]
+fn keys_keep_unusual_prefixes() -> TestResult {
+    for prefix in ["", "/media/", "ä b+%2F~*"] {
+        let (mock, mut atoll) = start("/films", &format!("{KEYS}, prefix '{prefix}'"))?;
+        round_trip(&atoll, 100)?;
+        let name = rows(&mut connect(&atoll), "SELECT object FROM atoll.blobs").remove(0);
+        let (used, foreign) = (format!("{prefix}/{name}"), format!("{prefix}/!other//program"));
+        assert!(mock.state().objects.contains_key(&used), "{used}");
+
+        // The sweeper, which runs at startup, lists the prefix and deletes only the orphan.
+        let orphan = format!("{prefix}/{}", "f".repeat(32));
+        atoll.terminate()?;
+        mock.state().objects.extend([(orphan.clone(), vec![]), (foreign.clone(), vec![])]);
+        mock.state().old = vec![used.clone(), orphan.clone(), foreign.clone()];
+        atoll.restart()?;
+        let began = Instant::now();
+        while mock.state().objects.contains_key(&orphan) {
+            assert!(began.elapsed() < Duration::from_secs(30), "{orphan} was not deleted");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        let keys: Vec<String> = mock.state().objects.keys().cloned().collect();
+        assert_eq!(keys, [foreign, used]);
+    }
+    Ok(())
+}
