@@ -1,73 +1,53 @@
-//! What the stores and the node hold, as gauges for `/metrics`, looked at every few seconds.
+//! The gauges of the store, the transactions and the tables, for standalone servers and cluster nodes alike.
+//!
+//! Invariant: the gauges of the store do not depend on the cluster. A node whose disk is full may have left it.
 
-use atoll_node::Node;
+use atoll_front::TableMetrics;
 use atoll_ports::cluster::Cluster;
 use atoll_storage::Store;
 use metrics::{Unit, describe_gauge, gauge};
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 use std::time::Duration;
 
-/// How often they are looked at.
-const PERIOD: Duration = Duration::from_secs(5);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Tables that have series of their own; the sums include all.
+/// The number of tables that have series.
 const MAX_TABLES: usize = 200;
 
-/// Keeps the gauges up to date until the node is gone.
-pub async fn keep(node: Weak<Node>, store: Weak<Store>) {
+/// Counts the open transactions of this process.
+pub type TransactionCounter = Box<dyn Fn() -> usize + Send>;
+
+/// Updates the gauges of the store and of the transactions until the store is dropped.
+pub async fn keep(store: Weak<Store>, open_transactions: TransactionCounter) {
     describe_gauge!("atoll_storage_disk_bytes", Unit::Bytes, "Bytes on disk of the embedded sites");
     describe_gauge!("atoll_storage_locked_keys", "Keys that transactions have locked");
     describe_gauge!("atoll_storage_refuses_writes", "1 when the store takes no more writes");
     describe_gauge!("atoll_transactions_open", "Transactions that are open");
-    describe_gauge!("atoll_table_rows", "Rows of a table, about, each copy counted once");
-    describe_gauge!("atoll_table_bytes", Unit::Bytes, "Bytes of a table's rows, about, each copy counted once");
-    describe_gauge!("atoll_table_fragments", "Fragments of a table");
-    loop {
-        let (Some(node), Some(store)) = (node.upgrade(), store.upgrade()) else { return };
+    while let Some(store) = store.upgrade() {
+        let open = open_transactions();
+        gauge!("atoll_transactions_open").set(open as f64);
         // Reads directories.
-        if let Ok(known) = tokio::task::spawn_blocking(move || look(&node, &store)).await {
-            known.set();
-        }
-        tokio::time::sleep(PERIOD).await;
+        let _ = tokio::task::spawn_blocking(move || sample(&store)).await;
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
 }
 
-struct Known {
-    disk: Option<u64>,
-    locked: usize,
-    refuses: bool,
-    transactions: usize,
-    tables: Vec<(String, u64, u64, usize)>,
+fn sample(store: &Store) {
+    if let Ok(bytes) = store.disk_bytes() {
+        gauge!("atoll_storage_disk_bytes").set(bytes as f64);
+    }
+    gauge!("atoll_storage_locked_keys").set(store.locked_keys() as f64);
+    let refuses_writes = store.write_refusal().is_some() || store.is_disk_full();
+    gauge!("atoll_storage_refuses_writes").set(f64::from(u8::from(refuses_writes)));
 }
 
-fn look(node: &Arc<Node>, store: &Arc<Store>) -> Known {
-    let catalog = node.catalog();
+/// The estimated sizes of the tables. This does not wait for other nodes or databases: it uses their last estimates.
+pub fn tables(cluster: &dyn Cluster) -> Vec<TableMetrics> {
+    let catalog = cluster.catalog();
     let tables = catalog.tables.values().take(MAX_TABLES).map(|table| {
-        let sizes = table.fragments.iter().map(|f| node.statistics(table, f.id));
-        let (rows, bytes) = sizes.fold((0, 0), |(rows, bytes), s| (rows + s.rows, bytes + s.bytes));
-        (table.name.clone(), rows, bytes, table.fragments.len())
+        let sizes = table.fragments.iter().map(|fragment| cluster.statistics(table, fragment.id));
+        let (rows, bytes) = sizes.fold((0, 0), |(rows, bytes), size| (rows + size.rows, bytes + size.bytes));
+        TableMetrics { name: table.name.clone(), rows, bytes, fragments: table.fragments.len() }
     });
-    Known {
-        disk: store.disk_bytes().ok(),
-        locked: store.locked_keys(),
-        refuses: store.write_refusal().is_some(),
-        transactions: node.open_transactions(),
-        tables: tables.collect(),
-    }
-}
-
-impl Known {
-    fn set(self) {
-        if let Some(bytes) = self.disk {
-            gauge!("atoll_storage_disk_bytes").set(bytes as f64);
-        }
-        gauge!("atoll_storage_locked_keys").set(self.locked as f64);
-        gauge!("atoll_storage_refuses_writes").set(f64::from(u8::from(self.refuses)));
-        gauge!("atoll_transactions_open").set(self.transactions as f64);
-        for (name, rows, bytes, fragments) in self.tables {
-            gauge!("atoll_table_rows", "table" => name.clone()).set(rows as f64);
-            gauge!("atoll_table_bytes", "table" => name.clone()).set(bytes as f64);
-            gauge!("atoll_table_fragments", "table" => name).set(fragments as f64);
-        }
-    }
+    tables.collect()
 }

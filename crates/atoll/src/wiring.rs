@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use atoll_adapters::services::Clients;
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::transport::grpc::PeerTls;
-use atoll_front::{FrontConfig, FrontHandle, Limits, Process, Tls};
+use atoll_front::{FrontConfig, FrontHandle, Limits, Process, TableMetrics, Tls};
 use atoll_model::{Catalog, Error, NodeId, Site as SiteDefinition, Table, Timestamp};
 use atoll_node::{Environment, Node, Replicator};
 use atoll_ports::cluster::Cluster;
@@ -20,6 +20,7 @@ use atoll_storage::{Store, StoreOptions};
 
 use crate::clock::Clock;
 use crate::config::ServeConfig;
+use crate::gauges::{self, TransactionCounter};
 use crate::{cluster, password, process};
 
 /// All embedded sites of this process commit as one.
@@ -54,6 +55,18 @@ enum Runs {
     Alone(Arc<Node>),
     /// A node of a cluster.
     Member(cluster::Member),
+}
+
+impl Runs {
+    fn transaction_counter(&self) -> TransactionCounter {
+        match self {
+            Runs::Alone(node) => {
+                let node = Arc::downgrade(node);
+                Box::new(move || node.upgrade().map_or(0, |node| node.open_transactions()))
+            }
+            Runs::Member(member) => member.transaction_counter(),
+        }
+    }
 }
 
 impl RunningServer {
@@ -144,6 +157,10 @@ impl Process for Alone {
         })
     }
 
+    fn tables(&self) -> Vec<TableMetrics> {
+        gauges::tables(&*self.node)
+    }
+
     async fn groups(&self) -> Vec<GroupInfo> {
         self.node.groups().await
     }
@@ -179,11 +196,11 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
             if let Some(password) = first {
                 tokio::spawn(password::give(database, password));
             }
-            // Ends by itself when the server is gone.
-            tokio::spawn(crate::gauges::keep(Arc::downgrade(&node), Arc::downgrade(&store)));
             (Runs::Alone(node), front)
         }
     };
+    // Ends by itself when the server is gone.
+    tokio::spawn(gauges::keep(Arc::downgrade(&store), runs.transaction_counter()));
     Ok(RunningServer { front, runs, store })
 }
 

@@ -3,15 +3,17 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use atoll_front::{Candidate, Election, NodeMetrics, Process};
+use atoll_front::{Candidate, Election, NodeMetrics, Process, TableMetrics};
 use atoll_model::{Error, ErrorKind, Result, Timestamp};
 use atoll_peers::coordinator::Policy;
 use atoll_peers::timestamps::ClusterTimestamps;
 use atoll_ports::cluster::{Cluster as _, NodeInfo};
 use atoll_ports::group::{GroupElection, GroupInfo};
 
+use super::Member;
 use super::current::Current;
 use super::term::{self, Terms};
+use crate::gauges::{self, TransactionCounter};
 
 /// This node.
 pub struct ThisNode {
@@ -23,6 +25,18 @@ impl ThisNode {
     /// Its database, from the first term on.
     fn current(&self) -> Option<Arc<Current>> {
         self.terms.sessions.lock().as_ref().map(|(current, _)| current.clone())
+    }
+}
+
+impl Member {
+    /// Counts the open transactions of this node in whichever term is current.
+    pub fn transaction_counter(&self) -> TransactionCounter {
+        let terms = Arc::downgrade(&self.terms);
+        Box::new(move || {
+            let Some(terms) = terms.upgrade() else { return 0 };
+            let node = terms.sessions.lock().as_ref().map(|(current, _)| current.node());
+            node.map_or(0, |node| node.open_transactions())
+        })
     }
 }
 
@@ -39,6 +53,10 @@ impl Process for ThisNode {
             NodeMetrics::new(info, told.load, told.apply)
         };
         self.terms.nodes().into_iter().map(metrics).collect()
+    }
+
+    fn tables(&self) -> Vec<TableMetrics> {
+        self.current().map(|current| gauges::tables(&*current)).unwrap_or_default()
     }
 
     async fn elect(&self, policy: Option<&str>) -> Result<Election> {

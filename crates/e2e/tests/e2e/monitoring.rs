@@ -1,6 +1,8 @@
 //! What `monitoring/` asks for is there: a loaded server is scraped by Prometheus, and each expression of the dashboard and of the alerts has an answer.
 
 use atoll_e2e::asking::{connect, run};
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::disk::SmallDisk;
 use atoll_e2e::http::request;
 use atoll_e2e::server::{Atoll, Server, atoll_command, free_port};
 use std::fs::{self, File};
@@ -42,15 +44,15 @@ fn calm(condition: &str) -> String {
 }
 
 /// Has each kind of thing happen that is counted.
-fn load(atoll: &Atoll, round: usize) -> Outcome {
+fn load(atoll: &dyn Server, http: SocketAddr, round: usize) -> Outcome {
     let mut client = connect(atoll);
     for _ in 0..3 {
         client.query("SELECT count(*) FROM posts")?;
     }
     assert!(client.query("SELECT nothing").is_err());
     let body = format!("{{\"id\": {round}}}");
-    request(atoll.http_address(), &["POST /posts", "Content-Type: application/json"], body.as_bytes())?;
-    request(atoll.http_address(), &["GET /posts/1"], &[])?;
+    request(http, &["POST /posts", "Content-Type: application/json"], body.as_bytes())?;
+    request(http, &["GET /posts/1"], &[])?;
     // The second one cannot be worked on.
     client.query(&format!("INSERT INTO events VALUES ({round}), (NULL)"))?;
     let nobody = format!("postgres://nobody:wrong@{}/atoll", atoll.address());
@@ -60,12 +62,23 @@ fn load(atoll: &Atoll, round: usize) -> Outcome {
 
 #[test]
 fn every_panel_and_alert_has_an_answer() -> Outcome {
+    let atoll = Atoll::start();
+    check_panels_and_alerts(&atoll, &[atoll.http_address()])
+}
+
+#[test]
+fn every_panel_and_alert_has_an_answer_in_a_cluster() -> Outcome {
+    let cluster = Cluster::start(3);
+    check_panels_and_alerts(cluster.node(1), &[1, 2, 3].map(|id| cluster.node(id).http_address()))
+}
+
+/// `targets` are the HTTP addresses of all nodes. The first is that of `atoll`, which gets the load.
+fn check_panels_and_alerts(atoll: &dyn Server, targets: &[SocketAddr]) -> Outcome {
     let Some(program) = std::env::var_os("ATOLL_TEST_PROMETHEUS").filter(|path| fs::exists(path).unwrap_or(false))
     else {
         return Ok(());
     };
-    let atoll = Atoll::start();
-    let mut client = connect(&atoll);
+    let mut client = connect(atoll);
     run(&mut client, "CREATE TABLE posts (id int PRIMARY KEY, n int DEFAULT 0) WITH (cache_ttl = '1 min')");
     for member in ["m1", "m2", "m3"] {
         run(&mut client, &format!("CREATE SITE {member} ENGINE embedded"));
@@ -80,7 +93,8 @@ fn every_panel_and_alert_has_an_answer() -> Outcome {
     let directory = tempfile::Builder::new().prefix("atoll-prometheus-").tempdir()?;
     let within = |name: &str| directory.path().join(name);
     let config = fs::read_to_string(monitoring.join("prometheus.yml"))?;
-    let config = config.replace("127.0.0.1:8080", &atoll.http_address().to_string()).replace("15s", "1s");
+    let addresses: Vec<String> = targets.iter().map(|target| format!("'{target}'")).collect();
+    let config = config.replace("'127.0.0.1:8080'", &addresses.join(", ")).replace("15s", "1s");
     fs::write(within("prometheus.yml"), config)?;
     let alerts = fs::read_to_string(monitoring.join("alerts.yml"))?;
     fs::write(within("alerts.yml"), &alerts)?;
@@ -98,11 +112,11 @@ fn every_panel_and_alert_has_an_answer() -> Outcome {
     let conditions = expressions(&alerts, "expr:");
     let mut open: Vec<String> = panels.chain(conditions.iter().map(|condition| calm(condition))).collect();
     // A server by itself has no nodes.
-    open.retain(|expression| !expression.contains("atoll_node_"));
+    open.retain(|expression| targets.len() > 1 || !expression.contains("atoll_node_"));
     assert!(open.len() > 20, "{open:?}");
     let began = Instant::now();
     for round in 1.. {
-        load(&atoll, round)?;
+        load(atoll, targets[0], round)?;
         open.retain(|expression| !is_answered(address, expression));
         if open.is_empty() {
             break;
@@ -123,4 +137,67 @@ fn is_answered(prometheus: SocketAddr, expression: &str) -> bool {
     let text = String::from_utf8_lossy(&answer.body);
     assert!(answer.status == 200 || answer.status == 503, "{expression}: {text}");
     answer.status == 200 && !text.contains("\"result\":[]")
+}
+
+/// Scrapes a server until its metrics meet a condition.
+fn await_metrics(http: SocketAddr, condition: impl Fn(&str) -> bool) -> Outcome {
+    let began = Instant::now();
+    loop {
+        let text = String::from_utf8(request(http, &["GET /metrics"], &[])?.body)?;
+        if condition(&text) {
+            return Ok(());
+        }
+        assert!(began.elapsed() < PATIENCE, "{text}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+fn has_line(text: &str, expected: &str) -> bool {
+    text.lines().any(|line| line == expected)
+}
+
+#[test]
+fn every_node_exports_storage_table_and_transaction_gauges() -> Outcome {
+    let cluster = Cluster::start(3);
+    let mut client = connect(cluster.node(2));
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY) PARTITION BY HASH (id) WITH (fragments = 6)");
+    run(&mut client, "INSERT INTO t SELECT n FROM generate_series(1, 60) AS g(n)");
+    run(&mut client, "BEGIN");
+    run(&mut client, "INSERT INTO t VALUES (0)");
+    for id in 1..=3 {
+        await_metrics(cluster.node(id).http_address(), |text| {
+            has_line(text, "atoll_table_rows{table=\"t\"} 60")
+                && has_line(text, "atoll_table_fragments{table=\"t\"} 6")
+                && has_line(text, "atoll_storage_refuses_writes 0")
+                && text.contains("\natoll_storage_disk_bytes ")
+                && text.contains("\natoll_transactions_open ")
+        })?;
+    }
+    await_metrics(cluster.node(2).http_address(), |text| !has_line(text, "atoll_transactions_open 0"))
+}
+
+#[test]
+fn a_dropped_or_renamed_table_leaves_no_gauges() -> Outcome {
+    let atoll = Atoll::start();
+    let (mut client, http) = (connect(&atoll), atoll.http_address());
+    run(&mut client, "CREATE TABLE old_name (id int PRIMARY KEY)");
+    await_metrics(http, |text| text.contains("table=\"old_name\""))?;
+    run(&mut client, "ALTER TABLE old_name RENAME TO new_name");
+    await_metrics(http, |text| text.contains("table=\"new_name\"") && !text.contains("table=\"old_name\""))?;
+    run(&mut client, "DROP TABLE new_name");
+    await_metrics(http, |text| !text.contains("table=\"new_name\""))
+}
+
+#[test]
+fn the_disk_full_gauge_of_a_node_follows_its_free_space() -> Outcome {
+    let Some(disk) = SmallDisk::mount(512) else {
+        println!("SKIPPED: this user may not mount a small file system; root may");
+        return Ok(());
+    };
+    let cluster = Cluster::start_with(1, &|_| vec![("ATOLL_DATA", disk.path().display().to_string())]);
+    let http = cluster.node(1).http_address();
+    disk.fill(64)?;
+    await_metrics(http, |text| has_line(text, "atoll_storage_refuses_writes 1"))?;
+    disk.free()?;
+    await_metrics(http, |text| has_line(text, "atoll_storage_refuses_writes 0"))
 }

@@ -298,7 +298,7 @@ pub(super) async fn select_quorum(
 }
 
 /// A metric: name, description, and what it is of a group or member, if that is known.
-type Metric<T> = (&'static str, &'static str, fn(&T) -> Option<f64>);
+pub(super) type Metric<T> = (&'static str, &'static str, fn(&T) -> Option<f64>);
 
 const OF_GROUPS: [Metric<GroupInfo>; 4] = [
     ("atoll_group_up", "1 for a replica group that takes commits", |g| Some(g.problem.is_none().into())),
@@ -337,7 +337,7 @@ pub(super) fn write_metrics(groups: &[GroupInfo], out: &mut String) {
     write_series(&OF_MEMBERS, &members, out);
 }
 
-fn write_series<T>(metrics: &[Metric<T>], all: &[(String, &T)], out: &mut String) {
+pub(super) fn write_series<T>(metrics: &[Metric<T>], all: &[(String, &T)], out: &mut String) {
     for (name, help, figure) in metrics.iter().filter(|_| !all.is_empty()) {
         let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
         // Writing to a string does not fail.
@@ -348,6 +348,6 @@ fn write_series<T>(metrics: &[Metric<T>], all: &[(String, &T)], out: &mut String
     }
 }
 
-fn label(name: &str, value: &str) -> String {
+pub(super) fn label(name: &str, value: &str) -> String {
     format!("{name}=\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"))
 }

@@ -20,10 +20,12 @@ mod measure;
 mod once;
 mod process;
 mod query;
+mod tables;
 mod token;
 mod trace;
 
 pub use process::{Candidate, Election, NodeMetrics, Process};
+pub use tables::TableMetrics;
 
 use crate::access::Access;
 use crate::client::Client;
@@ -199,6 +201,7 @@ async fn ready(State(access): State<Access>) -> Result<Json<serde_json::Value>, 
 async fn metrics_text(State(observed): State<Observed>) -> impl IntoResponse {
     let mut text = observed.metrics.as_ref().map(PrometheusHandle::render).unwrap_or_default();
     cluster::write_gauges(&observed.process.nodes(), &mut text);
+    tables::write_metrics(&observed.process.tables(), &mut text);
     groups::write_metrics(&observed.process.groups().await, &mut text);
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)
 }

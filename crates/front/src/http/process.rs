@@ -1,5 +1,6 @@
 //! The process around the entrances, as HTTP shows it and asks it: a database by itself, or a node of a cluster.
 
+use super::TableMetrics;
 use async_trait::async_trait;
 use atoll_model::{Error, ErrorKind, Result, Timestamp};
 use atoll_ports::cluster::NodeInfo;
@@ -16,6 +17,11 @@ pub trait Process: Send + Sync {
 
     /// The nodes of the cluster, as this one knows them.
     fn nodes(&self) -> Vec<NodeMetrics> {
+        vec![]
+    }
+
+    /// The estimated sizes of the tables, without waiting for any site.
+    fn tables(&self) -> Vec<TableMetrics> {
         vec![]
     }
 

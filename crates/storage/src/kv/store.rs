@@ -315,6 +315,11 @@ impl Store {
         self.shared.db.disk_space().map_err(|e| tree_error("measuring", &self.shared.dir, &e))
     }
 
+    /// True if less than the reserve is free on the disk, so that ordinary commits fail with `DiskFull`.
+    pub fn is_disk_full(&self) -> bool {
+        fs4::available_space(&self.shared.dir).is_ok_and(|free| free < self.shared.options.disk_reserve)
+    }
+
     /// Number of keys that are locked now.
     pub fn locked_keys(&self) -> usize {
         self.shared.locks.len()

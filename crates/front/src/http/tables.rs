@@ -1,0 +1,30 @@
+//! The sizes of tables in `/metrics`.
+//!
+//! Invariant: the series are rendered for each request and never registered, so a dropped table leaves none behind.
+
+use super::groups::{Metric, label, write_series};
+
+/// The estimated size of a table. Each fragment counts once, however many replicas it has.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TableMetrics {
+    /// The table's name.
+    pub name: String,
+    /// The number of rows.
+    pub rows: u64,
+    /// The size of the rows.
+    pub bytes: u64,
+    /// The number of fragments.
+    pub fragments: usize,
+}
+
+const METRICS: [Metric<TableMetrics>; 3] = [
+    ("atoll_table_rows", "Estimated rows of a table, without replicas", |table| Some(table.rows as f64)),
+    ("atoll_table_bytes", "Estimated bytes of a table, without replicas", |table| Some(table.bytes as f64)),
+    ("atoll_table_fragments", "Fragments of a table", |table| Some(table.fragments as f64)),
+];
+
+/// Appends the series in Prometheus' text format.
+pub(super) fn write_metrics(tables: &[TableMetrics], out: &mut String) {
+    let labelled: Vec<_> = tables.iter().map(|table| (label("table", &table.name), table)).collect();
+    write_series(&METRICS, &labelled, out);
+}
