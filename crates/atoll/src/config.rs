@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use crate::memory::MemorySizes;
 use crate::units::{Addresses, ByteSize, Span};
 
 /// The commented example that `atoll config --example` prints.
@@ -128,8 +129,10 @@ pub struct LimitsConfig {
     pub connections: usize,
     /// The largest message that a client may send.
     pub message_size: ByteSize,
-    /// Memory for sorting, joining and grouping, over all statements; beyond it they spill.
-    pub memory: ByteSize,
+    /// The memory that the default sizes are derived from; detected when unset. See [`MemorySizes`].
+    pub total_memory: Option<ByteSize>,
+    /// Memory for sorting, joining and grouping, over all statements; beyond it they spill. Derived when unset.
+    pub memory: Option<ByteSize>,
     /// Where they spill to; `DATA/spill` when unset.
     pub spill_dir: Option<PathBuf>,
     /// Disk space that spilling may take.
@@ -140,10 +143,10 @@ pub struct LimitsConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct CacheConfig {
-    /// Blocks of the embedded sites' tables, over all sites of this process.
-    pub blocks: ByteSize,
-    /// Columns of whole fragments, decoded, for queries that read all of them.
-    pub columns: ByteSize,
+    /// Blocks of the embedded sites' tables, over all sites of this process. Derived when unset.
+    pub blocks: Option<ByteSize>,
+    /// Columns of whole fragments, decoded, for queries that read all of them. Derived when unset.
+    pub columns: Option<ByteSize>,
     /// Rows waiting in memory to be written to tables, over all sites of this process.
     pub write_buffer: ByteSize,
     /// Changes that one transaction has not committed yet, in memory: beyond it, the transaction is refused.
@@ -204,7 +207,8 @@ impl Default for LimitsConfig {
         Self {
             connections: 200,
             message_size: ByteSize::mib(64),
-            memory: ByteSize::mib(512),
+            total_memory: None,
+            memory: None,
             spill_dir: None,
             spill_size: ByteSize::mib(16 << 10),
         }
@@ -214,8 +218,8 @@ impl Default for LimitsConfig {
 impl Default for CacheConfig {
     fn default() -> Self {
         Self {
-            blocks: ByteSize::mib(128),
-            columns: ByteSize::mib(256),
+            blocks: None,
+            columns: None,
             write_buffer: ByteSize::mib(64),
             transaction: ByteSize::mib(512),
             answers: ByteSize::mib(64),
@@ -283,13 +287,24 @@ impl ServeConfig {
         if self.limits.message_size.0 < 64 << 10 || self.limits.message_size.0 > 1 << 30 {
             return invalid("limits.message_size must be between 64 KiB and 1 GiB");
         }
-        if self.limits.memory.0 < 16 << 20 {
+        if self.limits.memory.is_some_and(|memory| memory < ByteSize::mib(16)) {
             return invalid("limits.memory must be at least 16 MiB");
+        }
+        if self.limits.total_memory == Some(ByteSize(0)) {
+            return invalid("limits.total_memory must not be 0; leave it unset to use the available memory");
         }
         if self.sql_addr.port() != 0 && self.http_addr.all().contains(&self.sql_addr) {
             return invalid("sql_addr and http_addr must differ");
         }
         Ok(())
+    }
+
+    /// This configuration with the derived memory sizes filled in.
+    pub fn with_memory_sizes(mut self) -> Self {
+        let MemorySizes { total, queries, columns, blocks } = MemorySizes::of(&self);
+        (self.limits.total_memory, self.limits.memory) = (Some(total), Some(queries));
+        (self.cache.columns, self.cache.blocks) = (Some(columns), Some(blocks));
+        self
     }
 
     /// The directory for spilled data.
@@ -313,7 +328,7 @@ mod tests {
     fn the_example_names_every_setting() {
         // Optional settings have no default to serialise: give them values here.
         let tls = TlsConfig { cert: Some("c".into()), key: Some("k".into()) };
-        let mut all = ServeConfig { tls, ..ServeConfig::default() };
+        let mut all = ServeConfig { tls, ..ServeConfig::default() }.with_memory_sizes();
         all.limits.spill_dir = Some("s".into());
         all.node_id = Some(1);
         all.password_file = Some("p".into());

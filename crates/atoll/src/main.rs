@@ -15,6 +15,7 @@ mod free_port;
 mod gauges;
 mod load;
 mod logging;
+mod memory;
 mod password;
 mod placement;
 mod process;
@@ -194,7 +195,7 @@ fn show_config(args: ConfigArgs) -> ExitCode {
     let text = if args.example {
         config::EXAMPLE.to_owned()
     } else {
-        let resolved = args.serve.resolve().map_err(|e| e.to_string());
+        let resolved = args.serve.resolve().map(config::ServeConfig::with_memory_sizes).map_err(|e| e.to_string());
         match resolved.and_then(|c| toml::to_string(&c).map_err(|e| e.to_string())) {
             Ok(text) => text,
             Err(error) => {

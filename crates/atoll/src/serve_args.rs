@@ -99,7 +99,10 @@ pub struct ServeArgs {
     /// The largest message that a client may send [default: 64 MiB]
     #[arg(long, env = "ATOLL_LIMITS_MESSAGE_SIZE", value_name = "SIZE")]
     limits_message_size: Option<ByteSize>,
-    /// Memory for sorting, joining and grouping [default: 512 MiB]
+    /// Derive the default memory sizes from this much memory [default: the machine's, or the cgroup's limit]
+    #[arg(long, env = "ATOLL_LIMITS_TOTAL_MEMORY", value_name = "SIZE")]
+    limits_total_memory: Option<ByteSize>,
+    /// Memory for sorting, joining and grouping [default: 1/4 of the total memory]
     #[arg(long, env = "ATOLL_LIMITS_MEMORY", value_name = "SIZE")]
     limits_memory: Option<ByteSize>,
     /// Spill to this directory [default: DATA/spill]
@@ -108,10 +111,10 @@ pub struct ServeArgs {
     /// Disk space that spilling may take [default: 16 GiB]
     #[arg(long, env = "ATOLL_LIMITS_SPILL_SIZE", value_name = "SIZE")]
     limits_spill_size: Option<ByteSize>,
-    /// Cache of the embedded sites' blocks [default: 128 MiB]
+    /// Cache of the embedded sites' blocks [default: 1/16 of the total memory]
     #[arg(long, env = "ATOLL_CACHE_BLOCKS", value_name = "SIZE")]
     cache_blocks: Option<ByteSize>,
-    /// Decoded columns of whole fragments kept for queries [default: 256 MiB]
+    /// Decoded columns of whole fragments kept for queries [default: 1/4 of the total memory]
     #[arg(long, env = "ATOLL_CACHE_COLUMNS", value_name = "SIZE")]
     cache_columns: Option<ByteSize>,
     /// Rows waiting in memory to be written to tables [default: 64 MiB]
@@ -175,11 +178,12 @@ impl ServeArgs {
         set(&mut c.tls.key, self.tls_key.map(Some));
         set(&mut c.limits.connections, self.limits_connections);
         set(&mut c.limits.message_size, self.limits_message_size);
-        set(&mut c.limits.memory, self.limits_memory);
+        set(&mut c.limits.total_memory, self.limits_total_memory.map(Some));
+        set(&mut c.limits.memory, self.limits_memory.map(Some));
         set(&mut c.limits.spill_dir, self.limits_spill_dir.map(Some));
         set(&mut c.limits.spill_size, self.limits_spill_size);
-        set(&mut c.cache.blocks, self.cache_blocks);
-        set(&mut c.cache.columns, self.cache_columns);
+        set(&mut c.cache.blocks, self.cache_blocks.map(Some));
+        set(&mut c.cache.columns, self.cache_columns.map(Some));
         set(&mut c.cache.write_buffer, self.cache_write_buffer);
         set(&mut c.cache.transaction, self.cache_transaction);
         set(&mut c.cache.answers, self.cache_answers);
@@ -239,7 +243,7 @@ mod tests {
     #[test]
     fn every_setting_has_a_flag_and_a_variable() {
         let command = ServeArgs::augment_args(clap::Command::new("serve"));
-        let mut config = ServeConfig::default();
+        let mut config = ServeConfig::default().with_memory_sizes();
         config.tls.cert = Some("c".into());
         config.tls.key = Some("k".into());
         config.limits.spill_dir = Some("s".into());

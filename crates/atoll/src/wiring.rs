@@ -21,6 +21,7 @@ use atoll_storage::{Store, StoreOptions};
 use crate::clock::Clock;
 use crate::config::ServeConfig;
 use crate::gauges::{self, TransactionCounter};
+use crate::memory::MemorySizes;
 use crate::{cluster, password, process};
 
 /// All embedded sites of this process commit as one.
@@ -180,6 +181,8 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
     nix::sys::stat::umask(Mode::S_IRWXG | Mode::S_IRWXO);
     atoll_front::begin_counting();
     tokio::spawn(process::watch());
+    let MemorySizes { total, queries, columns, blocks } = MemorySizes::of(config);
+    tracing::info!(%total, %queries, %columns, %blocks, "memory sizes");
     let store = open_store(config).await?;
     let (runs, front) = match config.node_id {
         Some(id) => {
@@ -187,7 +190,7 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
             (Runs::Member(member), front)
         }
         None => {
-            let embedded = EmbeddedEngine::new(store.clone(), LOCAL, config.cache.columns.0)?;
+            let embedded = EmbeddedEngine::new(store.clone(), LOCAL, columns.0)?;
             let node = Node::open(Box::new(Sites(embedded.clone(), Replicator::new(embedded, None)))).await?;
             let database = atoll_front::always(Arc::new(sql_engine(node.clone(), workspace(config)?, config)));
             let first = first_password(config)?;
@@ -206,7 +209,7 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
 
 async fn open_store(config: &ServeConfig) -> Result<Arc<Store>, StartError> {
     let options = StoreOptions {
-        cache_bytes: config.cache.blocks.0,
+        cache_bytes: MemorySizes::of(config).blocks.0,
         memtable_bytes: (config.cache.write_buffer.0 / 2).max(1 << 20),
         transaction_bytes: usize::try_from(config.cache.transaction.0).unwrap_or(usize::MAX),
         ..StoreOptions::default()
@@ -221,7 +224,7 @@ async fn open_store(config: &ServeConfig) -> Result<Arc<Store>, StartError> {
 /// Where this process works on queries.
 pub fn workspace(config: &ServeConfig) -> atoll_model::Result<Workspace> {
     Workspace::new(WorkspaceOptions {
-        memory_limit: config.limits.memory.as_usize(),
+        memory_limit: MemorySizes::of(config).queries.as_usize(),
         spill_dir: Some(config.spill_dir()),
         spill_size: config.limits.spill_size.0,
         ..WorkspaceOptions::default()

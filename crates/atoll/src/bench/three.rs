@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use super::servers::Server;
 use super::{BenchError, wrong};
 use crate::free_port::free_port;
+use crate::memory;
 
 /// How long servers may take for what they do by themselves.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -39,10 +40,12 @@ pub async fn counts(server: &Server, sql: &str, expected: usize) -> Result<(), B
 /// Starts a cluster of three.
 pub async fn nodes() -> Result<Vec<Server>, BenchError> {
     let (mut nodes, first) = (vec![], format!("127.0.0.1:{}", free_port()?));
+    let share = memory::share(NODE_SITES.len() as u16).to_string();
     for id in 1..=NODE_SITES.len() {
         let (number, own) = (id.to_string(), format!("127.0.0.1:{}", free_port()?));
         let place: &[&str] = if id == 1 { &[&first] } else { &[&own, "--join", &first] };
-        nodes.push(Server::atoll_with(&[&["--node-id", &number, "--cluster-addr"], place].concat()).await?);
+        let flags: &[&str] = &["--limits-total-memory", &share, "--node-id", &number, "--cluster-addr"];
+        nodes.push(Server::atoll_with(&[flags, place].concat()).await?);
     }
     for node in &nodes {
         until(async || counts(node, "SELECT count(*) FROM atoll.sites", NODE_SITES.len()).await).await?;

@@ -45,6 +45,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::config::{Election, ServeConfig};
+use crate::memory::MemorySizes;
 use crate::password;
 use crate::wiring::{self, StartError};
 use process::ThisNode;
@@ -113,7 +114,7 @@ async fn begin(
 ) -> Result<(Member, Place, Arc<ThisNode>), StartError> {
     let address = config.cluster.advertise.clone().unwrap_or_else(|| config.cluster.addr.to_string());
     let tls = wiring::peer_tls(config)?;
-    let engine = EmbeddedEngine::new(store.clone(), participant(me), config.cache.columns.0)?;
+    let engine = EmbeddedEngine::new(store.clone(), participant(me), MemorySizes::of(config).columns.0)?;
     let options = grpc::Options {
         tls,
         sockets,

@@ -26,7 +26,7 @@ use crate::placement::{self, Placement, SiteArg, SiteError};
 use crate::serve::StopSignals;
 use crate::sql::{Format, Piece, Printer, Splitter, Style};
 use crate::wiring::{self, RunningServer, StartError};
-use crate::{logging, serve, term};
+use crate::{logging, memory, serve, term};
 use news::{Scale, Table};
 use nodes::{NodeError, Nodes};
 
@@ -126,7 +126,8 @@ async fn demo(args: DemoArgs) -> Result<(), DemoError> {
             (dir.path().to_owned(), Some(dir))
         }
     };
-    let defaults = ServeConfig::default();
+    let mut defaults = ServeConfig::default();
+    defaults.limits.total_memory = Some(memory::share(1));
     let mut level = logging::directives(&args.log_level);
     if args.data.is_none() {
         // The directory goes with the demo, perhaps before the engine has removed old files from it.

@@ -14,7 +14,8 @@ use tokio::process::{Child, Command};
 use crate::client::{ClientError, Target};
 use crate::config::ServeConfig;
 use crate::free_port::free_port;
-use crate::term;
+use crate::units::ByteSize;
+use crate::{memory, term};
 
 /// How long the nodes may take to find together.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -64,7 +65,13 @@ impl Node {
         self.process.id().unwrap_or(0)
     }
 
-    fn start(id: u16, config: &ServeConfig, cluster: SocketAddr, first: Option<SocketAddr>) -> Result<Node, NodeError> {
+    fn start(
+        id: u16,
+        config: &ServeConfig,
+        memory: ByteSize,
+        cluster: SocketAddr,
+        first: Option<SocketAddr>,
+    ) -> Result<Node, NodeError> {
         let failed = |source| NodeError::Process { id, source };
         let (sql, http) =
             if id == 1 { (settled(config.sql_addr)?, settled(config.http_addr.first())?) } else { (free()?, free()?) };
@@ -74,6 +81,7 @@ impl Node {
         command.arg("--cluster-addr").arg(cluster.to_string());
         command.arg("--sql-addr").arg(sql.to_string()).arg("--http-addr").arg(http.to_string());
         command.arg("--log-level").arg(&config.log.level);
+        command.arg("--limits-total-memory").arg(memory.to_string());
         if let Some(first) = first {
             command.arg("--join").arg(first.to_string());
         }
@@ -89,10 +97,10 @@ impl Nodes {
     /// Starts a cluster, and waits until every node has a site and takes clients.
     pub async fn start(count: u16, config: &ServeConfig) -> Result<Nodes, NodeError> {
         term::say(format_args!("Starting {count} processes, which are the nodes of one cluster."));
-        let first = free()?;
-        let mut nodes = Nodes(vec![Node::start(1, config, first, None)?]);
+        let (first, share) = (free()?, memory::share(count));
+        let mut nodes = Nodes(vec![Node::start(1, config, share, first, None)?]);
         for id in 2..=count {
-            nodes.0.push(Node::start(id, config, free()?, Some(first))?);
+            nodes.0.push(Node::start(id, config, share, free()?, Some(first))?);
         }
         nodes.find_together(Instant::now() + PATIENCE).await?;
         Ok(nodes)

@@ -27,6 +27,7 @@ mod layering;
 mod leaderless;
 mod leaderless_example;
 mod load;
+mod memory_defaults;
 mod monitoring;
 mod privileges;
 mod pushdown;

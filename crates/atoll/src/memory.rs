@@ -1,0 +1,170 @@
+//! Detects the memory that this process may use, and derives the default sizes of its caches from it.
+//!
+//! Invariant: a size that is configured is used as it is. The available memory is the smallest of the machine's memory
+//! and the limits of this process's cgroup and of all its ancestors.
+
+use std::fs;
+use std::path::Path;
+use std::sync::OnceLock;
+
+use crate::config::ServeConfig;
+use crate::units::ByteSize;
+
+/// The memory that is assumed on a system that reports none.
+const FALLBACK: ByteSize = ByteSize::mib(2048);
+
+/// The memory sizes that a server runs with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemorySizes {
+    /// The memory that the defaults are derived from.
+    pub total: ByteSize,
+    /// `limits.memory`.
+    pub queries: ByteSize,
+    /// `cache.columns`.
+    pub columns: ByteSize,
+    /// `cache.blocks`.
+    pub blocks: ByteSize,
+}
+
+impl MemorySizes {
+    /// The configured sizes, and defaults for the others. The defaults leave nearly half of the memory for
+    /// transactions, connections and the operating system's page cache.
+    pub fn of(config: &ServeConfig) -> MemorySizes {
+        let total = config.limits.total_memory.unwrap_or_else(available);
+        let fraction = |divisor: u64, minimum_mib: u64| ByteSize::mib(((total.0 / divisor) >> 20).max(minimum_mib));
+        MemorySizes {
+            total,
+            queries: config.limits.memory.unwrap_or_else(|| fraction(4, 32)),
+            columns: config.cache.columns.unwrap_or_else(|| fraction(4, 8)),
+            blocks: config.cache.blocks.unwrap_or_else(|| fraction(16, 8)),
+        }
+    }
+}
+
+/// The `total_memory` of each of `servers` servers that this process starts together.
+pub fn share(servers: u16) -> ByteSize {
+    let configured = std::env::var("ATOLL_LIMITS_TOTAL_MEMORY").ok().and_then(|size| size.parse::<ByteSize>().ok());
+    ByteSize(configured.unwrap_or_else(available).0 / u64::from(servers.max(1)))
+}
+
+fn available() -> ByteSize {
+    static AVAILABLE: OnceLock<ByteSize> = OnceLock::new();
+    *AVAILABLE.get_or_init(|| detect(Path::new("/")).map_or(FALLBACK, |bytes| ByteSize::mib(bytes >> 20)))
+}
+
+/// Reads the available bytes from the `/proc` and cgroup file systems below `root`.
+fn detect(root: &Path) -> Option<u64> {
+    let machine = number_after(&read(&root.join("proc/meminfo")), "MemTotal:").map(|kib| kib.saturating_mul(1024));
+    let cgroups = read(&root.join("proc/self/cgroup"));
+    let mounts = read(&root.join("proc/self/mountinfo"));
+    let limits = mounts.lines().filter_map(|mount| cgroup_limit(root, mount, &cgroups));
+    // A v1 cgroup without a limit reports nearly 2^63 bytes.
+    limits.filter(|bytes| *bytes < 1 << 62).chain(machine).min()
+}
+
+/// The lowest limit that applies to this process in one mounted hierarchy. `mount` is a line of `mountinfo`.
+fn cgroup_limit(root: &Path, mount: &str, cgroups: &str) -> Option<u64> {
+    let has_memory = |controllers: &str| controllers.split(',').any(|name| name == "memory");
+    let (location, file_system) = mount.split_once(" - ")?;
+    let is_v2 = match file_system.split(' ').collect::<Vec<_>>().as_slice() {
+        ["cgroup2", ..] => true,
+        ["cgroup", _, options] if has_memory(options) => false,
+        _ => return None,
+    };
+    let own = cgroups.lines().find_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        let is_match = if is_v2 { controllers.is_empty() } else { has_memory(controllers) };
+        is_match.then_some(path)
+    })?;
+    // In a container, the mount may show only a subtree of the hierarchy.
+    let mut fields = location.split(' ').skip(3);
+    let (subtree, mount_point) = (fields.next()?, root.join(fields.next()?.trim_start_matches('/')));
+    let directory = mount_point.join(Path::new(own).strip_prefix(subtree).ok()?);
+    let groups = directory.ancestors().take_while(|group| group.starts_with(&mount_point));
+    let limits = groups.flat_map(|group| {
+        let limit = |file: &str| read(&group.join(file)).trim().parse::<u64>().ok();
+        if is_v2 {
+            [limit("memory.max"), limit("memory.high")]
+        } else {
+            // The hierarchical limit includes the ancestors that are not visible.
+            let inherited = number_after(&read(&group.join("memory.stat")), "hierarchical_memory_limit ");
+            [limit("memory.limit_in_bytes"), inherited]
+        }
+    });
+    limits.flatten().min()
+}
+
+/// The content of a file, or nothing if it cannot be read.
+fn read(path: &Path) -> String {
+    fs::read_to_string(path).unwrap_or_default()
+}
+
+fn number_after(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const V1_UNLIMITED: &str = "9223372036854771712\n";
+
+    /// Detects the memory of a machine with 8 GiB, these cgroups, and these files below `/sys/fs/cgroup`.
+    fn detect_with(cgroups: &str, mounts: &str, files: &[(&str, &str)]) -> Option<u64> {
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let write = |name: &str, content: &str| {
+            let path = root.path().join(name);
+            fs::create_dir_all(path.parent().expect("a parent")).expect("a directory");
+            fs::write(path, content).expect("a file");
+        };
+        write("proc/meminfo", "MemTotal:        8388608 kB\nMemFree:          100 kB\n");
+        write("proc/self/cgroup", cgroups);
+        write("proc/self/mountinfo", mounts);
+        for &(name, content) in files {
+            write(&format!("sys/fs/cgroup/{name}"), content);
+        }
+        detect(root.path())
+    }
+
+    #[test]
+    fn the_lowest_v2_limit_of_all_ancestors_applies() {
+        let mounts = "30 20 0:26 / /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw\n";
+        let of = |files: &[(&str, &str)]| detect_with("0::/a/b\n", mounts, files);
+        assert_eq!(of(&[("a/b/memory.max", "max\n"), ("other/memory.max", "1\n")]), Some(8 << 30));
+        assert_eq!(of(&[("a/b/memory.max", "3000\n"), ("a/memory.max", "2000\n")]), Some(2000));
+        assert_eq!(of(&[("a/b/memory.max", "3000\n"), ("a/b/memory.high", "1000\n")]), Some(1000));
+        assert_eq!(of(&[("a/memory.max", "17179869184\n")]), Some(8 << 30));
+        // A container with a cgroup namespace.
+        assert_eq!(detect_with("0::/\n", mounts, &[("memory.max", "4000\n")]), Some(4000));
+    }
+
+    #[test]
+    fn the_lowest_v1_limit_of_all_ancestors_applies() {
+        let cgroups = "5:cpu:/other\n4:memory:/a/b\n0::/\n";
+        let mounts = "40 36 0:36 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n\
+                      46 36 0:42 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";
+        let own = ("memory/a/b/memory.limit_in_bytes", V1_UNLIMITED);
+        assert_eq!(detect_with(cgroups, mounts, &[own]), Some(8 << 30));
+        assert_eq!(detect_with(cgroups, mounts, &[own, ("memory/a/memory.limit_in_bytes", "2000\n")]), Some(2000));
+        // A container that sees only its own group.
+        let mounts = "40 36 0:36 /a/b /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory\n";
+        let stat = ("memory/memory.stat", "cache 1\nhierarchical_memory_limit 3000\n");
+        assert_eq!(detect_with(cgroups, mounts, &[("memory/memory.limit_in_bytes", V1_UNLIMITED), stat]), Some(3000));
+    }
+
+    #[test]
+    fn nothing_is_detected_without_proc() {
+        assert_eq!(detect(tempfile::tempdir().expect("a temporary directory").path()), None);
+    }
+
+    #[test]
+    fn defaults_follow_the_total_and_explicit_sizes_win() {
+        let of = |toml: &str| {
+            let sizes = MemorySizes::of(&toml::from_str(toml).expect("a valid configuration"));
+            [sizes.queries, sizes.columns, sizes.blocks].map(|size| size.0 >> 20)
+        };
+        assert_eq!(of("limits.total_memory = '24 GiB'"), [6144, 6144, 1536]);
+        assert_eq!(of("limits.total_memory = '1 MiB'"), [32, 8, 8]);
+        assert_eq!(of("limits.total_memory = '1 GiB'\nlimits.memory = '2 GiB'\ncache.columns = 0"), [2048, 0, 64]);
+    }
+}

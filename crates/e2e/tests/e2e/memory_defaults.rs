@@ -1,0 +1,25 @@
+//! The default memory sizes follow the available memory, and a server reports the sizes that it uses.
+
+use atoll_e2e::server::{Atoll, atoll_command};
+
+type TestResult = Result<(), Box<dyn std::error::Error>>;
+
+#[test]
+fn atoll_config_shows_derived_and_explicit_sizes() -> TestResult {
+    let flags = ["config", "--limits-total-memory", "24GiB", "--cache-columns", "100MiB"];
+    let shown = String::from_utf8(atoll_command()?.args(flags).output()?.stdout)?;
+    for line in ["memory = \"6 GiB\"", "columns = \"100 MiB\"", "blocks = \"1536 MiB\""] {
+        assert!(shown.lines().any(|shown| shown == line), "{line} is missing from {shown}");
+    }
+    let detected = atoll_command()?.env_remove("ATOLL_LIMITS_TOTAL_MEMORY").arg("config").output()?;
+    assert!(String::from_utf8(detected.stdout)?.contains("total_memory = "));
+    Ok(())
+}
+
+#[test]
+fn the_log_states_the_memory_sizes() -> TestResult {
+    let atoll = Atoll::start();
+    let log = std::fs::read_to_string(atoll.log())?;
+    assert!(log.contains("memory sizes total=2 GiB queries=512 MiB columns=512 MiB blocks=128 MiB"), "{log}");
+    Ok(())
+}
