@@ -4,15 +4,17 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use atoll_front::{Candidate, Election, NodeMetrics, Process};
+use atoll_front::{Candidate, Election, NodeMetrics, Process, TableMetrics};
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
 use atoll_peers::coordinator::{Policy, Role};
 use atoll_peers::marks::Marks;
 use atoll_ports::cluster::{Cluster as _, NodeInfo};
 use atoll_ports::group::{GroupElection, GroupInfo};
 
+use super::Member;
 use super::current::Current;
 use super::term::{self, Terms};
+use crate::gauges::{self, TransactionCounter};
 use crate::wiring;
 
 /// This node.
@@ -55,6 +57,17 @@ impl ThisNode {
     }
 }
 
+impl Member {
+    /// Counts the open transactions of this node in whichever term is current.
+    pub fn transaction_counter(&self) -> TransactionCounter {
+        let process = Arc::downgrade(&self.process);
+        Box::new(move || {
+            let current = process.upgrade().and_then(|process| process.current());
+            current.map_or(0, |current| current.node().open_transactions())
+        })
+    }
+}
+
 #[async_trait]
 impl Process for ThisNode {
     async fn status(&self) -> serde_json::Value {
@@ -92,6 +105,10 @@ impl Process for ThisNode {
             NodeMetrics::new(info, told.load, told.apply)
         };
         self.members().into_iter().map(metrics).collect()
+    }
+
+    fn tables(&self) -> Vec<TableMetrics> {
+        self.current().map(|current| gauges::tables(&*current)).unwrap_or_default()
     }
 
     async fn elect(&self, policy: Option<&str>) -> Result<Election> {
