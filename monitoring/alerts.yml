@@ -26,6 +26,12 @@ groups:
         annotations:
           summary: "member {{ $labels.member }} of replica group {{ $labels.group }} is down"
           description: "SELECT problem FROM atoll.group_members says why. Start it again, and it catches up; or replace it: ALTER SITE {{ $labels.group }} OPTIONS (SET members '…')."
+      - alert: AtollMemberStuck
+        expr: max by (group, member) (atoll_member_stuck) > 0
+        for: 30s
+        annotations:
+          summary: "member {{ $labels.member }} of replica group {{ $labels.group }} cannot apply the log"
+          description: "The member cannot lead or serve reads. SELECT member, problem FROM atoll.group_members WHERE stuck shows the cause. If a row is too large, raise max_allowed_packet on that server. The member then catches up by itself."
       - alert: AtollGroupAtRisk
         expr: max by (group) (atoll_group_spare_members) == 0
         for: 5m

@@ -197,7 +197,7 @@ impl Node {
     /// # Errors
     /// Those of writing.
     pub async fn close(&self) -> Result<()> {
-        self.stop_groups();
+        self.close_groups().await;
         self.coordinator.close().await?;
         if self.leads() {
             self.sequences.give_back(self).await?;

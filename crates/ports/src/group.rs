@@ -1,8 +1,13 @@
 //! What is shown of replica groups.
 
-use atoll_model::SiteId;
+use atoll_model::{FragmentId, SiteId};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
+
+/// A fragment id that no catalog assigns. At an embedded site, reading any key of it returns the *restore count* of the
+/// store as a row with one `Int8`, or no row if it is zero. The count grows each time the store is found blank or rolled
+/// back. A group member that was built under another count is stale.
+pub const RESTORE_COUNT: FragmentId = FragmentId(0);
 
 /// A replica group, as its driver knows it now.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -58,6 +63,13 @@ pub struct MemberInfo {
     pub uptime: Duration,
     /// How often it has stopped answering.
     pub crashes: u32,
+}
+
+impl MemberInfo {
+    /// Returns true if the member stores the log but fails to apply it, so it cannot lead or serve reads.
+    pub fn is_stuck(&self) -> bool {
+        self.problem.is_some() && matches!(self.role, Role::Leader | Role::Follower | Role::Learner)
+    }
 }
 
 /// What a member does.

@@ -212,6 +212,14 @@ pub trait Site: Send + Sync + fmt::Debug {
         Ok(())
     }
 
+    /// Reads the current size limit of a statement with its values, in bytes. `None` if there is no such setting.
+    ///
+    /// # Errors
+    /// `SiteUnavailable`.
+    async fn statement_limit(&self) -> Result<Option<usize>> {
+        Ok(None)
+    }
+
     /// Makes sure that an adopted table can be a member's copy: the server adds nothing to what is written there, and minds no order of writes.
     ///
     /// # Errors

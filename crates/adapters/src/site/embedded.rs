@@ -6,12 +6,14 @@
 //! Whatever is done here is done in the name of an epoch: that of the coordinator for whom the site was asked for
 //! ([`EmbeddedEngine::site_in`]). The store refuses those that are over.
 
+mod groups;
 mod leaderless;
 
 use async_trait::async_trait;
 use atoll_model::{
     Error, ErrorKind, FragmentId, IndexId, RelationId, Result, Row, SiteEngine, SiteId, Table, Timestamp, Value,
 };
+use atoll_ports::group::RESTORE_COUNT;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Finished, FragmentStatistics, Isolation, LockMode, LockWait, LockedRow, Meta, ParticipantId,
@@ -281,6 +283,9 @@ impl Branch for EmbeddedBranch {
     }
 
     async fn get(&self, at: &Replica, key: &[Value]) -> Result<Option<Row>> {
+        if at.fragment == RESTORE_COUNT {
+            return Ok(self.engine.restore_count(&self.txn)?.map(|count| vec![Value::Int8(count)]));
+        }
         let (space, codec) = self.at(at)?;
         codec.get(&self.txn, &space, at.fragment.0, key)
     }

@@ -312,8 +312,11 @@ const OF_GROUPS: [Metric<GroupInfo>; 4] = [
     }),
 ];
 
-const OF_MEMBERS: [Metric<MemberInfo>; 5] = [
-    ("atoll_member_up", "1 for a member that answers and can be used", |m| Some((m.role != Role::Down).into())),
+const OF_MEMBERS: [Metric<MemberInfo>; 6] = [
+    ("atoll_member_up", "1 for a member that answers and can be used", |m| {
+        Some((m.role != Role::Down && !m.is_stuck()).into())
+    }),
+    ("atoll_member_stuck", "1 for a member that stores the log but fails to apply it", |m| Some(m.is_stuck().into())),
     ("atoll_member_leads", "1 for the member at which transactions run", |m| Some((m.role == Role::Leader).into())),
     ("atoll_member_lag_batches", "Committed batches that a member's rows do not show yet", |m| Some(m.lag as f64)),
     ("atoll_member_latency_seconds", "Time of a durable write at a member", |m| Some(m.latency?.as_secs_f64())),

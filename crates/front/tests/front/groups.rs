@@ -91,6 +91,21 @@ async fn the_only_group_needs_no_name() {
 }
 
 #[tokio::test]
+async fn a_member_that_fails_to_apply_the_log_is_not_up() {
+    let mut group = shop();
+    group.members[2].problem = Some("a row is too large for site \"m3\"".into());
+    let (front, _fake) = open(Limits::default(), Arc::new(Grouped(vec![group]))).await;
+    let (_, text) = request(front.http_addr(), "GET", "/metrics", &[], "").await;
+    for line in [
+        r#"atoll_member_up{group="shop",member="m3"} 0"#,
+        r#"atoll_member_stuck{group="shop",member="m3"} 1"#,
+        r#"atoll_member_stuck{group="shop",member="m4"} 0"#,
+    ] {
+        assert!(text.lines().any(|known| known == line), "no {line} in\n{text}");
+    }
+}
+
+#[tokio::test]
 async fn one_of_several_groups_does_not_answer() {
     let problem = Some("its driver does not answer".into());
     let members = shop().members.into_iter().map(|member| MemberInfo { role: Role::Down, ..member }).collect();

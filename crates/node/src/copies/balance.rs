@@ -8,6 +8,7 @@
 //! one.
 
 use super::{aside, move_fragment};
+use crate::groups;
 use crate::node::Node;
 use crate::term::Question;
 use atoll_model::{
@@ -58,13 +59,15 @@ pub(crate) async fn rebalance(node: &Node, order: RebalanceOrder) -> Result<()> 
         return Err(alone());
     }
     let node = node.handle();
-    let lost = match order.leaving {
-        Some(leaving) if is_lost(&known, leaving, order.remove)? => {
+    let mut lost = None;
+    if let Some(leaving) = order.leaving {
+        let is_gone = is_lost(&known, leaving, order.remove)?;
+        groups::check_spare_nodes(&node, leaving)?;
+        if is_gone {
             give_up(&node, leaving).await?;
-            Some(leaving)
+            lost = Some(leaving);
         }
-        _ => None,
-    };
+    }
     if order.wait {
         return run(&node, order, lost).await;
     }
@@ -145,6 +148,9 @@ async fn run(node: &Arc<Node>, order: RebalanceOrder, lost: Option<NodeId>) -> R
             wait: true,
         };
         move_fragment(node, order).await?;
+    }
+    if let Some(leaving) = order.leaving {
+        groups::replace_members(node, leaving).await?;
     }
     match order.leaving.filter(|_| order.remove) {
         Some(leaving) => remove(node, leaving).await,

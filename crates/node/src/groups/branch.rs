@@ -8,6 +8,7 @@ use super::entry::{Image, Lock, Op, Work};
 use super::footprint::Footprint;
 use super::leader::{Leader, Open, Place};
 use super::member::logged;
+use super::row_limit;
 use async_trait::async_trait;
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Row, Table, Timestamp, Value};
 use atoll_ports::digest::Digest;
@@ -214,6 +215,7 @@ impl Branch for GroupBranch {
         if changes.is_empty() {
             return Ok(());
         }
+        row_limit::check(&self.place, &at.table, &changes).await?;
         {
             let footprint = &mut self.record.lock().footprint;
             footprint.add_fragment(at.fragment, LockMode::Shared);

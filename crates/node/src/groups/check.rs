@@ -9,6 +9,7 @@ use super::rebuild::snapshot;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::digest::Digest;
 use atoll_ports::site::{Branch, Drift, KeyRange, Replica};
+use atoll_ports::verify::Finding;
 use atoll_protocol::group::Index;
 use futures::future::{join_all, try_join_all};
 use std::sync::Arc;
@@ -19,6 +20,14 @@ use tokio::time::timeout;
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 /// The same while they wait.
 const HELD: Duration = Duration::from_secs(2);
+/// How the detail of a finding begins if the member could not be read.
+const NOT_COMPARED: &str = "not compared";
+
+/// Returns true if a finding of `VERIFY` says that this member of the group could not be read.
+pub(crate) fn is_uncompared(finding: &Finding, member: &str) -> bool {
+    let subject = finding.object.as_deref().and_then(|object| object.strip_prefix("member "));
+    subject == Some(member) && finding.detail.starts_with(NOT_COMPARED)
+}
 
 /// Makes sure that all members have a table that is to be adopted, with the same rows.
 pub(super) async fn adoption(driver: &Driver, at: &Replica) -> Result<()> {
@@ -107,7 +116,7 @@ impl Snapshots {
         let commonest = known().min_by_key(|(_, digest)| std::cmp::Reverse(alike(*digest)));
         let difference = |((member, _), digest): (&Snapshot, &Result<Digest>)| {
             let detail = match (digest, commonest) {
-                (Err(error), _) => format!("not compared: {}", error.message()),
+                (Err(error), _) => format!("{NOT_COMPARED}: {}", error.message()),
                 (Ok(own), Some((other, theirs))) if *own != theirs => {
                     format!("its {} rows are not the {} of member \"{}\"", own.rows, theirs.rows, other.name)
                 }

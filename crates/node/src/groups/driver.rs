@@ -6,7 +6,9 @@
 //! it and of all earlier ones are in at the leader, so a follower shows nothing that the leader does not.
 
 use super::entry::{self, Batch, Entry, Header, Mark, Work};
+use super::epochs::Epochs;
 use super::member::Member;
+use super::rollback::{RollbackDetector, Watermarks};
 use super::store::PORTION;
 use super::supervise::Setup;
 use atoll_model::{Error, ErrorKind, Result, SiteId};
@@ -36,6 +38,8 @@ pub(super) struct Driver {
     pub(super) epoch: Epoch,
     /// It does nothing more.
     pub(super) over: CancellationToken,
+    pub(super) epochs: Arc<Epochs>,
+    pub(super) rollbacks: RollbackDetector,
     state: Mutex<State>,
     changed: Notify,
     marks: AtomicU64,
@@ -51,6 +55,10 @@ pub(super) struct State {
     pub(super) in_doubt: BTreeMap<PreparedName, (Index, Arc<Work>)>,
     /// How many want no batch to be made for a moment.
     pub(super) holds: usize,
+    /// A member that has committed transactions which the log lacks.
+    pub(super) conflict: Option<SiteId>,
+    /// The member that has promised a later epoch.
+    pub(super) fenced_at: Option<String>,
     queue: VecDeque<Proposal>,
     /// The last batches, each with the bytes of the log before it.
     recent: VecDeque<(u64, Batch)>,
@@ -77,6 +85,8 @@ pub(super) struct Known {
     pub(super) latency: Option<Duration>,
     pub(super) up_since: Option<Instant>,
     pub(super) crashes: u32,
+    /// Its last known size limit of a statement.
+    pub(super) statement_limit: Option<usize>,
 }
 
 /// The time of one member as the leader.
@@ -106,6 +116,8 @@ impl Driver {
         log: group::Driver,
         members: Vec<Arc<Member>>,
         over: CancellationToken,
+        epochs: Arc<Epochs>,
+        rollbacks: RollbackDetector,
     ) -> Arc<Self> {
         let known = |member: Arc<Member>| Known {
             member,
@@ -116,6 +128,7 @@ impl Driver {
             latency: None,
             up_since: None,
             crashes: 0,
+            statement_limit: None,
         };
         let epoch = log.epoch();
         let state = Mutex::new(State {
@@ -124,6 +137,8 @@ impl Driver {
             office: None,
             in_doubt: BTreeMap::new(),
             holds: 0,
+            conflict: None,
+            fenced_at: None,
             queue: VecDeque::new(),
             recent: VecDeque::new(),
             written: 0,
@@ -131,7 +146,16 @@ impl Driver {
             waiting: VecDeque::new(),
             unshown: BTreeMap::new(),
         });
-        Arc::new(Driver { setup, epoch, over, state, changed: Notify::new(), marks: AtomicU64::new(0) })
+        Arc::new(Driver {
+            setup,
+            epoch,
+            over,
+            epochs,
+            rollbacks,
+            state,
+            changed: Notify::new(),
+            marks: AtomicU64::new(0),
+        })
     }
 
     /// The group's name.
@@ -185,6 +209,11 @@ impl Driver {
             .run_until_cancelled(self.until(outcome))
             .await
             .unwrap_or_else(|| Err(self.unavailable("it begins anew")))
+    }
+
+    /// Raises the members' watermarks to what they have acknowledged by now, and returns them.
+    pub(super) fn update_watermarks(&self) -> Watermarks {
+        self.look(|state| self.rollbacks.update(&state.log, state.members.keys().copied()))
     }
 
     /// A mark that no other entry has.
@@ -276,6 +305,11 @@ impl State {
     /// The members of which something holds, by the protocol.
     pub(super) fn those(&self, holds: fn(&Progress) -> bool) -> impl Iterator<Item = &Known> {
         self.members.values().filter(move |known| self.log.progress(known.member.id()).is_some_and(holds))
+    }
+
+    /// Returns true if the member answers, but its data is lost or stale and its rebuild has not started.
+    pub(super) fn lacks_data(&self, member: SiteId) -> bool {
+        self.log.progress(member).is_some_and(Progress::lacks_data)
     }
 
     /// The member that leads, or is about to.

@@ -6,9 +6,11 @@
 //! Invariant: one member at a time is in office, and it shows all that is committed.
 
 use super::apply::abort_left;
+use super::definitions;
 use super::driver::{Driver, Known, Office, State};
 use super::leader::{Leader, Place};
 use super::replay::{Copies, Replay};
+use super::supervise::Supervised;
 use crate::coordinator::wall_clock;
 use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId};
 use atoll_ports::group::GroupElection;
@@ -29,8 +31,9 @@ const DRAIN: Duration = Duration::from_millis(500);
 /// By how many hundredths another member must be quicker for `seer` to replace the leader.
 const MARGIN: u32 = 20;
 
-/// Has the group have a leader, for as long as the driver lasts. `wanted`: who is to lead next, where that was asked for.
-pub(super) async fn run(driver: Arc<Driver>, wanted: watch::Receiver<Option<SiteId>>) -> Result<()> {
+/// Has the group have a leader, for as long as the driver lasts. `reconcile`: a loss was accepted, so the members'
+/// tables must first be changed to match the catalog.
+pub(super) async fn run(group: Arc<Supervised>, driver: Arc<Driver>, reconcile: bool) -> Result<()> {
     let setup = &driver.setup;
     let before = recover(&driver).await?;
     let local = setup.members.iter().copied().find(|member| setup.is_local(*member) && setup.is_in_cluster());
@@ -41,8 +44,7 @@ pub(super) async fn run(driver: Arc<Driver>, wanted: watch::Receiver<Option<Site
             .is_none_or(|member| state.members.get(&member).is_none_or(|k| k.heard.is_some() || k.problem.is_some()))
     };
     let _ = timeout(setup.options.patience, driver.until(|state| is_there(state).then_some(()))).await;
-    let (mut passed, mut wanted) = (BTreeSet::new(), wanted);
-    wanted.mark_unchanged();
+    let (mut passed, mut wanted, mut is_consistent) = (BTreeSet::new(), group.wanted.subscribe(), false);
     loop {
         let nominee = driver.until(|state| nominee(&driver, state, favourite, &passed)).await;
         let over = driver.over.child_token();
@@ -56,8 +58,16 @@ pub(super) async fn run(driver: Arc<Driver>, wanted: watch::Receiver<Option<Site
         let mut tenure = Tenure(Place::new(driver.clone(), member, over), None);
         match take_office(&tenure.0).await {
             Ok(leader) => {
+                let leader = tenure.1.insert(Arc::new(leader)).clone();
+                if !is_consistent {
+                    let checked = definitions::wait_until_consistent(&group, &leader, reconcile);
+                    if tenure.0.over.run_until_cancelled(checked).await.is_none() {
+                        continue;
+                    }
+                    is_consistent = true;
+                }
                 tracing::info!(group = driver.name(), leader = tenure.0.member.name, "a member leads");
-                setup.seat.take(tenure.1.insert(Arc::new(leader)).clone());
+                setup.seat.take(leader);
                 (favourite, passed) = (Some(nominee), BTreeSet::new());
                 tokio::select! {
                     () = tenure.0.over.cancelled() => {}

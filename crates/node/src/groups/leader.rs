@@ -233,6 +233,11 @@ impl Seat {
         self.0.borrow().leader.as_ref().is_some_and(is_it)
     }
 
+    /// Returns true if no leader accepts new transactions now.
+    pub(super) fn is_vacant(&self) -> bool {
+        self.0.borrow().serving().is_none()
+    }
+
     /// Whether nobody waits for a leader any more, or yet.
     pub(super) fn is_abandoned(&self) -> bool {
         let now = self.0.borrow();

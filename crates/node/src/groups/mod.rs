@@ -14,6 +14,9 @@
 //! | `election`, `leader`, `commit` | who leads, what lasts as long as it does, and how transactions end there |
 //! | `entry`, `replay`, `footprint` | what is in the log, how it becomes rows, and which entries conflict |
 //! | `member`, `store` | a member's connections, and the table in which it keeps its log |
+//! | `epochs`, `rollback`, `definitions` | detect that a member or the catalog was restored from a backup |
+//! | `repair`, `evacuate` | accept a loss of data, rebuild a member, replace the members of a node |
+//! | `row_limit` | rejects rows that a member could not store |
 //! | `guards`, `check`, `status` | guards, comparisons of members, and what is shown |
 //!
 //! Invariants: no member shows what is not committed; a leader shows all that clients were told to be committed; an entry has its effect at each member exactly
@@ -23,9 +26,12 @@ mod apply;
 mod branch;
 mod check;
 mod commit;
+mod definitions;
 mod driver;
 mod election;
 mod entry;
+mod epochs;
+mod evacuate;
 mod footprint;
 mod guards;
 mod leader;
@@ -33,15 +39,21 @@ mod member;
 mod node;
 mod probe;
 mod rebuild;
+mod repair;
 mod replay;
 mod replicate;
+mod rollback;
 mod roster;
+mod row_limit;
 mod site;
 mod status;
 mod store;
 mod supervise;
 
+pub(crate) use check::is_uncompared;
+pub(crate) use evacuate::{check_spare_nodes, replace_members};
 pub(crate) use guards::Draft;
+pub(crate) use repair::{accept_loss, rebuild_member};
 pub(crate) use roster::Roster;
 pub(crate) use site::GroupSite;
 pub(crate) use store::log_fragment;

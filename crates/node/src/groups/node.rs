@@ -7,6 +7,7 @@ use crate::term::Question;
 use atoll_model::{Catalog, Error, ErrorKind, Result, SiteId};
 use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::site::Site;
+use futures::future::join_all;
 use std::sync::Arc;
 
 impl Node {
@@ -31,6 +32,13 @@ impl Node {
         if !self.coordinator.is_over() {
             self.sites.groups().values().for_each(|group| group.follow(&setting, catalog));
         }
+    }
+
+    /// Stops the groups in order, after storing their members' watermarks.
+    pub(crate) async fn close_groups(&self) {
+        let groups = self.sites.groups();
+        join_all(groups.values().map(|group| group.record_watermarks())).await;
+        self.stop_groups();
     }
 
     pub(crate) fn stop_groups(&self) {

@@ -20,15 +20,17 @@ const RATE: f64 = 5e6;
 
 /// Probes a member until it is lost. The answer says how.
 pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
+    let mut count = 0;
     loop {
         let sent = Instant::now();
         let answered = tokio::select! {
-            answered = member.store.probe(driver.epoch) => answered,
+            answered = member.store.probe(driver.epoch, count) => answered,
             () = given_up(&driver, &member, sent) => Err(silent(sent.elapsed())),
         };
-        if let Err(error) = answered {
-            return error;
-        }
+        count = match answered {
+            Ok(count) => count,
+            Err(error) => return error,
+        };
         driver.change(|state| {
             let (known, took) = (state.known(member.id()), sent.elapsed());
             known.heard = Some(sent);

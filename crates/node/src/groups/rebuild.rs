@@ -56,7 +56,8 @@ pub(super) async fn retire(driver: &Driver, member: &Member) {
     }
 }
 
-async fn empty(driver: &Driver, member: &Member) -> Result<()> {
+/// Removes the group's tables from a sealed member.
+pub(super) async fn empty(driver: &Driver, member: &Member) -> Result<()> {
     let store = &member.store;
     store.amend(&*store.begin().await?, driver.epoch, |promise| promise.standing = Standing::Blank).await?;
     super::apply::abort_left(driver, member).await?;

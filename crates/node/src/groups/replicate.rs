@@ -6,7 +6,7 @@
 use super::driver::{Driver, State};
 use super::entry::Batch;
 use super::member::Member;
-use super::{apply, probe, rebuild};
+use super::{apply, probe, rebuild, rollback, row_limit};
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_protocol::Backoff;
 use atoll_protocol::group::{Answer, Index, Request, Standing};
@@ -23,6 +23,8 @@ const REQUEST: Duration = Duration::from_secs(60);
 const SOURCE_ATTEMPTS: u32 = 50;
 /// How often trimmed batches are deleted.
 const GARBAGE: Duration = Duration::from_secs(1);
+/// How often a member without data is sealed again while the group cannot open. Its disk may have been put back.
+const RESEAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the member is none any more.
 pub(super) async fn run(driver: Arc<Driver>, id: SiteId) {
@@ -74,6 +76,7 @@ async fn follow(driver: &Arc<Driver>, member: &Arc<Member>, beside: &mut JoinSet
         if begins {
             beside.spawn(probe::run(driver.clone(), member.clone()));
             beside.spawn(apply::run(driver.clone(), member.clone()));
+            beside.spawn(row_limit::watch(driver.clone(), member.clone()));
             beside.spawn(collect_garbage(driver.clone(), member.clone()));
         }
     }
@@ -89,6 +92,11 @@ async fn unless<T>(beside: &mut JoinSet<Error>, work: impl Future<Output = Resul
 
 /// The member's next request; `None`: it has left the group.
 async fn next(driver: &Driver, id: SiteId) -> Result<Option<Request>> {
+    if driver.look(|state| state.log.adopted_from().is_none() && state.lacks_data(id))
+        && timeout(RESEAL_INTERVAL, driver.until(|state| state.log.adopted_from())).await.is_err()
+    {
+        return Ok(Some(Request::Seal));
+    }
     loop {
         let found = |state: &State| match state.log.next(id) {
             Some(request) => Some(Some(Some(request))),
@@ -113,7 +121,7 @@ async fn perform(driver: &Driver, member: &Member, request: &Request) -> Result<
                 if !store.exists().await? {
                     store.create(epoch, Standing::Blank).await?.commit().await?;
                 }
-                return store.seal(epoch).await.map(Answer::Sealed);
+                return rollback::seal(driver, member).await.map(Answer::Sealed);
             }
             Request::Append { first, last } => {
                 let batches = batches(driver, *first, *last).await?;
@@ -121,6 +129,7 @@ async fn perform(driver: &Driver, member: &Member, request: &Request) -> Result<
                 return Ok(Answer::Appended(first + batches.len() as Index - 1));
             }
             Request::Align { keep, history } => {
+                rollback::check_overwrite(driver, member, history).await?;
                 store.align(epoch, *keep, history.clone()).await?;
                 // Before it can be nominated.
                 let applied = store.applied(&*store.read().await?).await?;
@@ -128,7 +137,10 @@ async fn perform(driver: &Driver, member: &Member, request: &Request) -> Result<
             }
             Request::Trim(through) => store.amend(&*store.begin().await?, epoch, |p| p.trimmed = *through).await?,
             Request::Admit => store.amend(&*store.begin().await?, epoch, |p| p.standing = Standing::Voter).await?,
-            Request::Rebuild(history) => rebuild::run(driver, member, history).await?,
+            Request::Rebuild(history) => {
+                rollback::check_overwrite(driver, member, history).await?;
+                rebuild::run(driver, member, history).await?;
+            }
         }
         Ok(Answer::Done)
     };
@@ -176,6 +188,9 @@ async fn batches(driver: &Driver, first: Index, last: Index) -> Result<Vec<Batch
 fn failed(driver: &Driver, member: &Member, request: &Request, error: &Error) {
     let answer = if error.kind() == ErrorKind::CoordinatorChanged { Answer::Fenced } else { Answer::Failed };
     let is_news = driver.change(|state| {
+        if answer == Answer::Fenced {
+            state.fenced_at = Some(member.name.clone());
+        }
         state.log.answered(member.id(), request, answer);
         state.members[&member.id()].problem.as_ref().is_none_or(|known| known.kind() != error.kind())
     });

@@ -1,25 +1,32 @@
 //! The roster of a group, among the node's own values: the rule by which a driver seals, and who has left and may still have the group's tables.
 //!
+//! It also holds what later drivers need to detect restored members ([`super::rollback`]).
+//!
 //! It is first stored when every member has an empty log; so a member without a log that is found later has lost it.
 //!
 //! Invariants: a driver touches no site but those of the roster and of the definition; the next one reads the roster after the last one has stored it.
 
 use super::driver::{Driver, State, to_its_end};
+use super::member::Member;
 use super::rebuild;
+use super::rollback::Watermarks;
 use super::supervise::{Setup, Supervised};
 use crate::persist;
 use atoll_model::{Result, SiteId};
 use atoll_ports::site::Branch;
-use atoll_protocol::group::{Epoch, Rule, Standing};
+use atoll_protocol::group::{Epoch, Index, Rule, Standing};
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::timeout;
 
 const FORMAT: u32 = 1;
 /// Before a roster that could not be stored is tried again.
 const PAUSE: Duration = Duration::from_millis(100);
+/// How often the watermarks are stored while the group commits.
+const WATERMARK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The roster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -27,9 +34,30 @@ pub(crate) struct Roster {
     pub(crate) rule: Rule,
     /// They are yet to be emptied.
     pub(crate) left: BTreeSet<SiteId>,
+    /// The last committed position that each member is known to have acknowledged.
+    #[serde(default, skip_serializing_if = "Watermarks::is_empty")]
+    pub(super) watermarks: Watermarks,
+    /// A member that has committed transactions which the log lacks. The group is stopped while this is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) conflict: Option<SiteId>,
+    /// The epoch in which a loss was last accepted, or 0. A member that last followed an earlier epoch is rebuilt.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) loss_accepted: Epoch,
+    /// True from an accepted loss until the members' tables match the catalog.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) reconcile: bool,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 impl Roster {
+    pub(super) fn new(rule: Rule) -> Roster {
+        let (left, watermarks) = (BTreeSet::new(), Watermarks::new());
+        Roster { rule, left, watermarks, conflict: None, loss_accepted: 0, reconcile: false }
+    }
+
     /// That of a group that has begun.
     pub(crate) fn read(home: &dyn Branch, group: SiteId) -> Result<Option<Roster>> {
         persist::read(home, "roster of a replica group", &persist::group(group), FORMAT)
@@ -50,18 +78,50 @@ pub(super) async fn load(group: &Supervised, setup: &Arc<Setup>, epoch: Epoch) -
     if let Some(stored) = stored {
         return Ok(stored);
     }
-    let begin = async |id: &SiteId| {
-        let member = setup.open(*id)?;
-        let begun = async {
-            if !member.store.exists().await? {
-                member.store.create(epoch, Standing::Voter).await?.commit().await?;
-            }
-            Ok(())
-        };
-        begun.await.map_err(|error| member.blame(&error))
-    };
-    try_join_all(setup.members.iter().map(begin)).await?;
+    let members = setup.members.iter().map(|id| setup.open(*id)).collect::<Result<Vec<_>>>()?;
+    let lengths = try_join_all(members.iter().map(|member| log_length(member))).await?;
+    // Batches without a roster mean that the data directory was restored. A member without a log has then lost it.
+    if lengths.iter().flatten().all(|length| *length == 0) {
+        let missing = members.iter().zip(&lengths).filter(|(_, length)| length.is_none());
+        let creations: Vec<_> = missing.map(|(member, _)| create_log(member, epoch)).collect();
+        try_join_all(creations).await?;
+    }
     store(group, setup, |_| ()).await
+}
+
+/// The index of a member's last batch, or `None` if it has no log.
+async fn log_length(member: &Member) -> Result<Option<Index>> {
+    if !member.store.exists().await.map_err(|error| member.blame(&error))? {
+        return Ok(None);
+    }
+    member.store.inspect().await.map(|found| Some(found.log.last)).map_err(|error| member.blame(&error))
+}
+
+async fn create_log(member: &Member, epoch: Epoch) -> Result<()> {
+    let branch = member.store.create(epoch, Standing::Voter).await.map_err(|error| member.blame(&error))?;
+    branch.commit().await.map(drop).map_err(|error| member.blame(&error))
+}
+
+/// Stores the watermarks periodically. When a conflict is found, stores it and ends the driver.
+pub(super) async fn record(group: Arc<Supervised>, driver: Arc<Driver>, mut stored: Watermarks) -> Result<()> {
+    loop {
+        if let Ok(member) = timeout(WATERMARK_INTERVAL, driver.until(|state| state.conflict)).await {
+            store(&group, &driver.setup, move |roster| roster.conflict = Some(member)).await?;
+            return Err(group.conflict_error(&driver.setup.group, member));
+        }
+        let watermarks = driver.update_watermarks();
+        if watermarks != stored {
+            stored.clone_from(&watermarks);
+            store(&group, &driver.setup, move |roster| roster.watermarks.clone_from(&watermarks)).await?;
+        }
+    }
+}
+
+/// Makes one attempt to store the watermarks, at an orderly stop.
+pub(super) async fn record_once(group: &Supervised, driver: &Driver) -> Result<()> {
+    let _turn = group.roster.lock().await;
+    let watermarks = driver.update_watermarks();
+    store_once(&driver.setup, &|roster: &mut Roster| roster.watermarks.clone_from(&watermarks)).await.map(drop)
 }
 
 /// Sees a change of the rule through.
@@ -78,7 +138,8 @@ pub(super) async fn change_rule(group: Arc<Supervised>, driver: Arc<Driver>) -> 
     };
     let change = move |roster: &mut Roster| {
         let members: Vec<SiteId> = rule.members.iter().copied().collect();
-        *roster = Roster { left: roster.leaving(&members), rule: rule.clone() };
+        roster.left = roster.leaving(&members);
+        roster.rule = rule.clone();
     };
     store(&group, &driver.setup, change).await?;
     driver.change(|state| state.log.rule_stored());
@@ -96,7 +157,7 @@ pub(super) async fn dismiss(group: Arc<Supervised>, driver: Arc<Driver>, id: Sit
 }
 
 /// Changes the roster, which at first has the rule of the definition. That goes on until it is certain, or the group is stopped.
-async fn store(
+pub(super) async fn store(
     group: &Supervised,
     setup: &Arc<Setup>,
     change: impl Fn(&mut Roster) + Send + Sync + 'static,
@@ -116,8 +177,7 @@ async fn store(
 
 async fn store_once(setup: &Setup, change: &(impl Fn(&mut Roster) + Sync)) -> Result<Roster> {
     let (home, group) = (setup.home().await?, setup.group.id);
-    let mut roster =
-        Roster::read(&*home, group)?.unwrap_or_else(|| Roster { rule: setup.rule(), left: BTreeSet::new() });
+    let mut roster = Roster::read(&*home, group)?.unwrap_or_else(|| Roster::new(setup.rule()));
     change(&mut roster);
     persist::write(&*home, &persist::group(group), FORMAT, &roster)?;
     home.commit().await.map(|_| roster)

@@ -6,7 +6,7 @@ use super::branch::GroupBranch;
 use super::driver::{State, unavailable};
 use super::leader::{Leader, Place, Seat};
 use super::supervise::{self, Setting, Setup, Supervised};
-use super::{election, status};
+use super::{election, roster, status};
 use async_trait::async_trait;
 use atoll_model::{Catalog, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteEngine, SiteId, Value};
 use atoll_ports::group::{GroupElection, GroupInfo};
@@ -27,6 +27,8 @@ use tokio::time::timeout;
 
 /// How long a follower may take to catch up for a read, or for a purge.
 pub(super) const CATCH_UP: Duration = Duration::from_secs(1);
+/// How long an orderly stop waits for the watermarks to be stored.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A group.
 pub(crate) struct GroupSite {
@@ -50,6 +52,10 @@ impl GroupSite {
             wanted: watch::Sender::new(None),
             stopped: Default::default(),
             roster: Arc::default(),
+            epochs: Arc::default(),
+            latest_catalog: Mutex::new(Arc::new(Catalog::initial())),
+            recovery: Mutex::default(),
+            blocked: Mutex::default(),
         });
         Arc::new(GroupSite {
             id: definition.id,
@@ -64,6 +70,7 @@ impl GroupSite {
 
     /// Does what a committed catalog says of the group.
     pub(super) fn follow(&self, node: &Setting, catalog: &Arc<Catalog>) {
+        *self.supervised.latest_catalog.lock() = catalog.clone();
         let has_begun = self.supervised.setup.borrow().is_some();
         let Some(setup) = Setup::new(node.clone(), catalog.clone(), self.id, self.seat.clone()) else {
             if has_begun {
@@ -85,6 +92,17 @@ impl GroupSite {
         }
     }
 
+    pub(super) fn supervised(&self) -> &Supervised {
+        &self.supervised
+    }
+
+    /// Stores the members' watermarks before an orderly stop. If that fails, those of a moment ago remain.
+    pub(super) async fn record_watermarks(&self) {
+        if let Ok(driver) = self.supervised.current_driver() {
+            let _ = timeout(RECORD_TIMEOUT, roster::record_once(&self.supervised, &driver)).await;
+        }
+    }
+
     /// Ends its driver, for good.
     pub(super) fn stop(&self) {
         self.supervised.stopped.cancel();
@@ -95,7 +113,11 @@ impl GroupSite {
     pub(super) fn info(&self) -> Option<GroupInfo> {
         let setup = self.supervised.setup.borrow().clone().filter(|_| !self.is_dropped.load(Ordering::Relaxed))?;
         let driver = self.supervised.driver.lock().clone();
-        status::of(&setup, driver.as_deref(), &self.seat.now())
+        let info = status::of(&setup, driver.as_deref(), &self.seat.now())?;
+        Some(match self.supervised.blocked_by() {
+            Some(error) => GroupInfo { problem: Some(error.message().to_owned()), ..info },
+            None => info,
+        })
     }
 
     /// As [`atoll_ports::cluster::Cluster::elect`].
@@ -103,12 +125,28 @@ impl GroupSite {
         election::elect(&*self.leader().await?, policy, &self.supervised.wanted).await
     }
 
-    async fn leader(&self) -> Result<Arc<Leader>> {
-        if let Some(Some(leader)) = self.supervised.stopped.run_until_cancelled(self.seat.leader()).await {
+    pub(super) async fn leader(&self) -> Result<Arc<Leader>> {
+        let is_blocked = self.seat.is_vacant() && self.supervised.blocked_by().is_some();
+        if !is_blocked && let Some(Some(leader)) = self.supervised.stopped.run_until_cancelled(self.seat.leader()).await
+        {
             return Ok(leader);
         }
+        Err(self.outage())
+    }
+
+    /// Explains why the group has no leader.
+    fn outage(&self) -> Error {
+        if let Some(error) = self.supervised.blocked_by() {
+            return error;
+        }
+        if let Ok(driver) = self.supervised.current_driver()
+            && let Some(cause) = driver.look(status::too_few_with_data)
+        {
+            let remedy = "Start the members that have the data. If it is lost, continue from the most advanced member";
+            return self.supervised.loss_error(&driver.setup.group, &cause, remedy);
+        }
         let problem = self.info().and_then(|info| info.problem);
-        Err(unavailable(&self.name, problem.as_deref().unwrap_or("it has no leader")))
+        unavailable(&self.name, problem.as_deref().unwrap_or("it has no leader"))
     }
 
     /// The member that leads, or has led last.

@@ -91,7 +91,10 @@ fn member(state: &State, known: &Known, leads: bool) -> MemberInfo {
             () if progress.is_rebuilding() => Role::Rebuilding,
             () => Role::Down,
         },
-        problem: known.problem.as_ref().map(in_words),
+        problem: match &known.problem {
+            _ if progress.lacks_data() => Some("its data is lost or stale, and it must be rebuilt".to_owned()),
+            problem => problem.as_ref().map(in_words),
+        },
         stored: progress.matched,
         applied,
         lag: state.log.committed().saturating_sub(applied),
@@ -101,8 +104,29 @@ fn member(state: &State, known: &Known, leads: bool) -> MemberInfo {
     }
 }
 
+/// Describes the members of a group that cannot open because some of them have lost data. `None` for any other group.
+pub(super) fn too_few_with_data(state: &State) -> Option<String> {
+    let rule = state.log.rule();
+    if state.log.adopted_from().is_some() || !rule.members.iter().any(|member| state.lacks_data(*member)) {
+        return None;
+    }
+    let describe = |known: &Known| {
+        let condition = match state.log.progress(known.member.id()) {
+            Some(progress) if progress.lacks_data() => "has lost data",
+            Some(progress) if progress.is_sealed_voter() => "has its data",
+            _ => "does not answer",
+        };
+        format!("member \"{}\" {condition}", known.member.name)
+    };
+    let members: Vec<String> = rule.members.iter().filter_map(|id| state.members.get(id)).map(describe).collect();
+    Some(format!("it needs {} members with their data to open; {}", rule.seal_quorum(), members.join(", ")))
+}
+
 /// Why nothing can be committed.
 pub(super) fn too_few(state: &State) -> String {
+    if let Some(cause) = too_few_with_data(state) {
+        return cause;
+    }
     let (rule, missing) = (state.log.rule(), state.those(|progress: &Progress| !progress.votes()));
     if state.log.adopted_from().is_none() {
         let silent = missing.filter(|known| known.problem.is_some()).map(|known| known.member.name.as_str());

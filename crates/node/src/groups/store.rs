@@ -4,10 +4,11 @@
 //! |---|---|---|
 //! | promise | | [`Promise`]: whose it is, the epoch, what it counts for, the history, how far the log is trimmed |
 //! | applied | | [`Applied`] |
-//! | probe | | when it was last asked whether it writes |
+//! | probe | | a counter that each probe increments |
 //! | mark | epoch, number | nothing |
 //! | definition | fragment | the table by which a copy was made |
 //! | batch | index, piece | a piece of the batch |
+//! | restore count | | the [`RESTORE_COUNT`] under which the member was built (no row: zero), or [`ROLLED_BACK`] |
 //!
 //! Invariant: whoever changes the log has the lock of the promise, and has found its own epoch there. So a seal comes after all that older epochs do, or
 //! before and they do nothing.
@@ -18,6 +19,7 @@ use atoll_model::{
     ClusterId, Column, ColumnId, Error, ErrorKind, FragmentId, Fragmentation, OnReplicaDown, ReadBalance, RelationId,
     Replication, Result, Row, SiteEngine, SiteId, SqlType, Table, Value,
 };
+use atoll_ports::group::RESTORE_COUNT;
 use atoll_ports::site::{Branch, BranchOptions, KeyRange, LockMode, LockWait, Replica, RowChange, ScanRequest, Site};
 use atoll_protocol::group::{Epoch, History, Index, MemberLog, Standing};
 use futures::stream::BoxStream;
@@ -37,6 +39,8 @@ pub(super) const PORTION: usize = 4 << 20;
 const ROWS: usize = 128;
 /// How long a member's own business waits for a lock before it begins anew.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+/// A restore count that no store has. It marks a member that a probe found rolled back.
+const ROLLED_BACK: u64 = u64::MAX;
 
 /// The first column of the key.
 #[derive(Clone, Copy)]
@@ -47,6 +51,7 @@ enum Kind {
     Mark,
     Definition,
     Batch,
+    RestoreCount,
 }
 
 /// Whose a table is.
@@ -84,6 +89,16 @@ pub(super) struct Applied {
     pub(super) index: Index,
     /// As that batch has it.
     pub(super) checkpoint: Index,
+}
+
+/// A member's state, read without changing it. The default is that of a member without a log.
+#[derive(Debug, Default)]
+pub(super) struct Inspection {
+    /// The epoch that it has promised.
+    pub(super) epoch: Epoch,
+    pub(super) log: MemberLog,
+    pub(super) applied: Applied,
+    pub(super) is_marked_stale: bool,
 }
 
 /// The fragment in which members keep a group's log: sites and fragments have their ids from one space.
@@ -133,12 +148,16 @@ impl Store {
         let branch = self.begin().await?;
         branch.define(&self.at, None).await?;
         let promise = Promise { owner: self.owner, epoch, standing, history: History::default(), trimmed: 0 };
-        let rows = [
+        let mut rows = vec![
             row(Kind::Promise, 0, 0, entry::encode(&promise)?),
             row(Kind::Applied, 0, 0, entry::encode(&Applied::default())?),
             row(Kind::Probe, 0, 0, vec![]),
         ];
-        branch.apply(&self.at, rows.map(RowChange::Insert).into()).await?;
+        let count = self.restore_count(&*branch).await?;
+        if count != 0 {
+            rows.push(row(Kind::RestoreCount, 0, 0, entry::encode(&count)?));
+        }
+        branch.apply(&self.at, rows.into_iter().map(RowChange::Insert).collect()).await?;
         Ok(branch)
     }
 
@@ -169,11 +188,62 @@ impl Store {
         self.replace(&*branch, old, &Promise { epoch, ..promise.clone() }).await?;
         // With the lock, no append is under way.
         branch.begin_statement();
-        let newest = ScanRequest { reverse: true, limit: Some(1), ..keys(all_of(Kind::Batch)) };
-        let newest = self.scan(&*branch, newest)?.try_collect::<Vec<_>>().await?;
+        let log = self.log(&*branch, promise).await?;
         branch.commit().await?;
+        Ok(log)
+    }
+
+    async fn log(&self, branch: &dyn Branch, promise: Promise) -> Result<MemberLog> {
+        let newest = ScanRequest { reverse: true, limit: Some(1), ..keys(all_of(Kind::Batch)) };
+        let newest = self.scan(branch, newest)?.try_collect::<Vec<_>>().await?;
         let Promise { standing, history, trimmed, .. } = promise;
         Ok(MemberLog { standing, history, trimmed, last: newest.first().map_or(0, |key| number(key, 1)).max(trimmed) })
+    }
+
+    /// Reads the state of a member that has the table.
+    pub(super) async fn inspect(&self) -> Result<Inspection> {
+        let branch = self.read().await?;
+        // Before the promise, so that nothing it covers was applied under a later one.
+        let applied = self.applied(&*branch).await?;
+        let promise = self.get::<Promise>(&*branch, Kind::Promise).await?.ok_or_else(lost)?;
+        let (epoch, is_marked_stale) = (promise.epoch, self.is_marked_stale(&*branch).await?);
+        Ok(Inspection { epoch, log: self.log(&*branch, promise).await?, applied, is_marked_stale })
+    }
+
+    /// Returns true if the member is known to have been rolled back since it was built.
+    pub(super) async fn is_marked_stale(&self, branch: &dyn Branch) -> Result<bool> {
+        let built_under = self.get::<u64>(branch, Kind::RestoreCount).await?.unwrap_or(0);
+        Ok(built_under != self.restore_count(branch).await?)
+    }
+
+    /// The restore count of the member's store. Only embedded sites keep one.
+    async fn restore_count(&self, branch: &dyn Branch) -> Result<u64> {
+        if self.site.engine() != SiteEngine::Embedded {
+            return Ok(0);
+        }
+        let at = Replica { fragment: RESTORE_COUNT, ..self.at.clone() };
+        Ok(branch.get(&at, &key(Kind::RestoreCount, 0, 0)).await?.map_or(0, |row| number(&row, 0)))
+    }
+
+    async fn record_restore_count(&self, branch: &dyn Branch, count: u64) -> Result<()> {
+        let old = self.lock_row(branch, key(Kind::RestoreCount, 0, 0)).await?;
+        let new = row(Kind::RestoreCount, 0, 0, entry::encode(&count)?);
+        let changes = crate::copies::change(old, Some(new)).into_iter().collect();
+        branch.apply(&self.at, changes).await
+    }
+
+    /// Makes a sealed member with a complete copy a voter, although it may have lost batches.
+    pub(super) async fn promote(&self, epoch: Epoch) -> Result<()> {
+        let Inspection { log, applied, .. } = self.inspect().await?;
+        let branch = self.begin().await?;
+        self.record_restore_count(&*branch, self.restore_count(&*branch).await?).await?;
+        let mut trimmed = log.trimmed;
+        if applied.index > log.last {
+            // It was just rebuilt, and never received the batches that its rows show. Its log starts after them.
+            trimmed = applied.index;
+            self.advance(&*branch, applied, Applied { index: trimmed, checkpoint: trimmed }).await?;
+        }
+        self.amend(&*branch, epoch, |promise| (promise.standing, promise.trimmed) = (Standing::Voter, trimmed)).await
     }
 
     /// Has the branch change the log, or the promise, in an epoch.
@@ -255,13 +325,21 @@ impl Store {
         Ok(garbage.get(8 * ROWS - 1).map_or(trimmed, |key| number(key, 1) - 1))
     }
 
-    /// Writes, durably, to show that the member can, and still is in this epoch.
-    pub(super) async fn probe(&self, epoch: Epoch) -> Result<()> {
+    /// Writes, durably, to show that the member can, and still is in this epoch. `previous` is the result of the last
+    /// probe, or 0. A member that has forgotten that probe was rolled back, and is marked stale.
+    pub(super) async fn probe(&self, epoch: Epoch, previous: i64) -> Result<i64> {
         let branch = self.begin().await?;
         let old = self.lock_row(&*branch, key(Kind::Probe, 0, 0)).await?.ok_or_else(lost)?;
         self.get::<Promise>(&*branch, Kind::Promise).await?.ok_or_else(lost)?.check(epoch)?;
-        self.replace(&*branch, old, &crate::coordinator::wall_clock()).await?;
-        branch.commit().await.map(drop)
+        // The row is empty before the first probe.
+        let count = entry::decode::<i64>(body(&old)).unwrap_or(0);
+        if count < previous {
+            self.record_restore_count(&*branch, ROLLED_BACK).await?;
+            branch.commit().await?;
+            return Err(damaged("it was rolled back to an older state"));
+        }
+        self.replace(&*branch, old, &(count + 1)).await?;
+        branch.commit().await.map(|_| count + 1)
     }
 
     /// How far the rows are that a branch sees.
@@ -439,7 +517,7 @@ fn whole(range: KeyRange) -> ScanRequest {
 }
 
 fn fenced() -> Error {
-    Error::new(ErrorKind::CoordinatorChanged, "a later driver has sealed the member")
+    Error::new(ErrorKind::CoordinatorChanged, "a driver with a later epoch has sealed the member")
 }
 
 fn lost() -> Error {

@@ -1,29 +1,32 @@
 //! Keeps a driver at work for a group: begins one, and another one when that cannot go on or the definition has changed.
 //!
-//! Invariant: no two drivers have the same epoch, which is made of the node's run, durable and unique, and a count.
+//! Invariant: no two drivers have the same epoch ([`super::epochs`]).
 
 use super::driver::{Driver, Known, State, unavailable};
+use super::epochs::Epochs;
 use super::leader::Seat;
 use super::member::Member;
+use super::repair::{self, Recovery};
+use super::rollback::{RollbackDetector, Watermarks};
 use super::roster::{self, Roster};
 use super::{election, replicate};
 use crate::sites::Sites;
 use crate::term::Term;
 use atoll_model::{Catalog, ClusterId, Error, GroupOptions, Result, Site as Definition, SiteEngine, SiteId};
 use atoll_ports::site::{Branch, BranchOptions, Site};
-use atoll_protocol::Incarnation;
 use atoll_protocol::election::nomination::Policy;
 use atoll_protocol::group::{self, Epoch, Rule};
+use atoll_protocol::{Backoff, Incarnation};
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 /// Before a driver that could not go on is followed by another.
-const PAUSE: Duration = Duration::from_millis(100);
+const RESTART: Backoff = Backoff { first: Duration::from_millis(100), most: Duration::from_secs(2) };
 
 /// What a driver has of its node.
 #[derive(Clone)]
@@ -119,16 +122,77 @@ pub(super) struct Supervised {
     pub(super) stopped: CancellationToken,
     /// Held while the roster is read or stored.
     pub(super) roster: Arc<tokio::sync::Mutex<()>>,
+    pub(super) epochs: Arc<Epochs>,
+    /// The latest committed catalog. A [`Setup`] keeps the one with which the group's definition last changed.
+    pub(super) latest_catalog: Mutex<Arc<Catalog>>,
+    /// An accepted loss that the next driver carries out.
+    pub(super) recovery: Mutex<Option<Recovery>>,
+    /// Why the group must not serve although its members answer.
+    pub(super) blocked: Mutex<Option<Error>>,
+}
+
+impl Supervised {
+    pub(super) fn current_setup(&self) -> Option<Arc<Setup>> {
+        self.setup.borrow().clone()
+    }
+
+    pub(super) fn current_driver(&self) -> Result<Arc<Driver>> {
+        self.driver.lock().clone()
+    }
+
+    pub(super) fn catalog(&self) -> Arc<Catalog> {
+        self.latest_catalog.lock().clone()
+    }
+
+    pub(super) fn blocked_by(&self) -> Option<Error> {
+        self.blocked.lock().clone()
+    }
+
+    /// Makes statements fail with `error`, and logs it once.
+    pub(super) fn block(&self, error: Error) {
+        let before = self.blocked.lock().replace(error.clone());
+        if before.is_none_or(|before| before.message() != error.message()) {
+            tracing::error!(%error, hint = error.hint_text(), "a replica group is stopped");
+        }
+    }
+
+    pub(super) fn unblock(&self) {
+        *self.blocked.lock() = None;
+    }
+
+    /// The error of a group that needs an operator's decision. The hint is `remedy`, followed by the statement to run.
+    pub(super) fn loss_error(&self, group: &Definition, cause: &str, remedy: &str) -> Error {
+        let catalog = self.catalog();
+        let mut fragments = catalog.tables.values().flat_map(|table| &table.fragments);
+        let fragment = fragments.find(|fragment| fragment.replicas.contains(&group.id));
+        unavailable(&group.name, cause).hint(match fragment {
+            Some(fragment) => format!("{remedy} with ACCEPT DATA LOSS FOR FRAGMENT {}.", fragment.name),
+            None => format!("The catalog has no table in this group. DROP SITE {} gives it up.", group.name),
+        })
+    }
+
+    /// The error of a group whose log lacks commits that `member` has.
+    pub(super) fn conflict_error(&self, group: &Definition, member: SiteId) -> Error {
+        let name = self.catalog().site_name(member);
+        let cause = format!(
+            "member \"{name}\" has committed transactions that the other members lost, and the group continued \
+             without them"
+        );
+        let remedy = format!(
+            "Back up the members. To keep the data of \"{name}\" instead of the newest, empty the others. Then continue"
+        );
+        self.loss_error(group, &cause, &remedy)
+    }
 }
 
 /// Runs drivers until the group is stopped.
 pub(super) async fn run(group: Arc<Supervised>, seat: Arc<Seat>) {
     let mut setups = group.setup.subscribe();
     let drivers = async {
-        for count in 1..=u32::MAX {
+        let (mut watermarks, mut failures, mut last_cause) = (Watermarks::new(), 0_u32, String::new());
+        loop {
             let Some(setup) = setups.borrow_and_update().clone() else { return };
-            let (epoch, over) =
-                (Epoch::from(setup.node.me.run) << 32 | Epoch::from(count), group.stopped.child_token());
+            let (epoch, over) = (group.epochs.next(setup.node.me.run), group.stopped.child_token());
             let _ends = over.clone().drop_guard();
             let changed = async {
                 let _ = setups.changed().await;
@@ -136,17 +200,25 @@ pub(super) async fn run(group: Arc<Supervised>, seat: Arc<Seat>) {
                     election::drain(&leader.place).await;
                 }
             };
-            let ended = tokio::select! {
-                ended = drive(&group, setup.clone(), epoch, over.clone()) => ended,
-                () = changed => continue,
+            let failure = tokio::select! {
+                error = drive(&group, setup.clone(), epoch, over.clone(), watermarks.clone()) => Some(error),
+                () = changed => None,
             };
-            let error = ended.err().unwrap_or_else(|| unavailable(&setup.group.name, "its driver begins anew"));
-            let before = std::mem::replace(&mut *group.driver.lock(), Err(error.clone()));
-            if before.err().is_none_or(|before| before.kind() != error.kind()) && !group.stopped.is_cancelled() {
-                tracing::warn!(group = setup.group.name, %error, "the driver of a replica group begins anew");
-            }
             over.cancel();
-            sleep(PAUSE).await;
+            if let Some(driver) = group.current_driver().ok().filter(|driver| driver.epoch == epoch) {
+                watermarks = driver.update_watermarks();
+                if driver.look(|state| state.log.committed() > 0) {
+                    (failures, last_cause) = (0, String::new());
+                }
+            }
+            let Some(error) = failure else { continue };
+            if last_cause != error.message() && !group.stopped.is_cancelled() {
+                tracing::warn!(group = setup.group.name, %error, "restarting the driver of a replica group");
+                last_cause = error.message().to_owned();
+            }
+            *group.driver.lock() = Err(error);
+            failures = failures.saturating_add(1);
+            let _ = timeout(RESTART.after(failures), setups.changed()).await;
         }
     };
     group.stopped.run_until_cancelled(drivers).await;
@@ -155,15 +227,105 @@ pub(super) async fn run(group: Arc<Supervised>, seat: Arc<Seat>) {
     seat.clear();
 }
 
-/// Runs one driver until it is over.
-async fn drive(group: &Arc<Supervised>, setup: Arc<Setup>, epoch: Epoch, over: CancellationToken) -> Result<()> {
-    let Roster { rule: stored, left } = roster::load(group, &setup, epoch).await?;
+/// Runs one driver, and returns why it ended. `watermarks` are those of the previous driver.
+async fn drive(
+    group: &Arc<Supervised>,
+    setup: Arc<Setup>,
+    epoch: Epoch,
+    over: CancellationToken,
+    watermarks: Watermarks,
+) -> Error {
+    let recovery = group.recovery.lock().take();
+    let started = match recovery {
+        None => start(group, &setup, epoch, over, watermarks, None).await,
+        Some(Recovery { survivor, done }) => {
+            let started = start_after_loss(group, &setup, epoch, over, watermarks, survivor).await;
+            let _ = done.send(started.clone().map(drop));
+            started
+        }
+    };
+    match started {
+        Ok((driver, roster)) => run_tasks(group, &driver, roster).await.err().unwrap_or_else(|| end_cause(&driver)),
+        Err(error) => error,
+    }
+}
+
+/// Records an accepted loss in the roster, and creates a driver that continues from `survivor`, if there is one.
+async fn start_after_loss(
+    group: &Supervised,
+    setup: &Arc<Setup>,
+    epoch: Epoch,
+    over: CancellationToken,
+    mut watermarks: Watermarks,
+    survivor: Option<SiteId>,
+) -> Result<(Arc<Driver>, Roster)> {
+    let accept = move |roster: &mut Roster| {
+        roster.reconcile = true;
+        if survivor.is_some() {
+            roster.watermarks.clear();
+            (roster.conflict, roster.loss_accepted) = (None, epoch);
+        }
+    };
+    roster::store(group, setup, accept).await?;
+    let from = survivor.map(|member| setup.catalog.site_name(member));
+    tracing::warn!(
+        group = setup.group.name,
+        from = from.as_deref(),
+        "a replica group continues after an accepted loss"
+    );
+    if survivor.is_some() {
+        watermarks.clear();
+    }
+    let (driver, roster) = start(group, setup, epoch, over, watermarks, survivor).await?;
+    if let Some(survivor) = survivor {
+        repair::promote(&driver, survivor).await?;
+        driver.change(|state| state.log.recover_from(survivor));
+    }
+    setup.seat.expect();
+    Ok((driver, roster))
+}
+
+/// Creates a driver, unless the group is stopped by a conflict.
+async fn start(
+    group: &Supervised,
+    setup: &Arc<Setup>,
+    epoch: Epoch,
+    over: CancellationToken,
+    watermarks: Watermarks,
+    survivor: Option<SiteId>,
+) -> Result<(Arc<Driver>, Roster)> {
+    let roster = roster::load(group, setup, epoch).await?;
+    if let Some(member) = roster.conflict {
+        let error = group.conflict_error(&setup.group, member);
+        group.block(error.clone());
+        return Err(error);
+    }
+    group.unblock();
     let wanted = setup.rule();
     let members =
-        stored.members.union(&wanted.members).map(|member| setup.open(*member)).collect::<Result<Vec<_>>>()?;
-    let ids: Vec<SiteId> = members.iter().map(|member| member.id()).collect();
-    let driver = Driver::new(setup, group::Driver::new(epoch, stored, wanted), members, over.clone());
+        roster.rule.members.union(&wanted.members).map(|member| setup.open(*member)).collect::<Result<Vec<_>>>()?;
+    let log = group::Driver::new(epoch, roster.rule.clone(), wanted);
+    let rollbacks = RollbackDetector::new(&roster, watermarks, survivor);
+    let driver = Driver::new(setup.clone(), log, members, over, group.epochs.clone(), rollbacks);
     *group.driver.lock() = Ok(driver.clone());
+    Ok((driver, roster))
+}
+
+/// Explains why a driver ended although none of its tasks failed.
+fn end_cause(driver: &Driver) -> Error {
+    match driver.look(|state| state.fenced_at.clone()) {
+        Some(member) => driver.unavailable(format!(
+            "member \"{member}\" has promised a later epoch: another server drives the group, or the data directory \
+             was restored"
+        )),
+        None => driver.unavailable("its log could not be read from the member that had it"),
+    }
+}
+
+/// Runs a driver's tasks until it is over or one of them fails.
+async fn run_tasks(group: &Arc<Supervised>, driver: &Arc<Driver>, roster: Roster) -> Result<()> {
+    let Roster { left, watermarks, reconcile, .. } = roster;
+    let ids: Vec<SiteId> = driver.look(|state| state.members.keys().copied().collect());
     let mut tasks = JoinSet::new();
     for id in left.into_iter().filter(|id| !ids.contains(id)) {
         tasks.spawn(roster::dismiss(group.clone(), driver.clone(), id));
@@ -175,13 +337,14 @@ async fn drive(group: &Arc<Supervised>, setup: Arc<Setup>, epoch: Epoch, over: C
             roster::dismiss(group, driver, id).await
         });
     }
-    tasks.spawn(election::run(driver.clone(), group.wanted.subscribe()));
-    tasks.spawn(roster::change_rule(group.clone(), driver));
+    tasks.spawn(election::run(group.clone(), driver.clone(), reconcile));
+    tasks.spawn(roster::record(group.clone(), driver.clone(), watermarks));
+    tasks.spawn(roster::change_rule(group.clone(), driver.clone()));
     let first_failure = async {
         while let Some(ended) = tasks.join_next().await {
             ended.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))?;
         }
         Ok(())
     };
-    over.run_until_cancelled(first_failure).await.unwrap_or(Ok(()))
+    driver.over.run_until_cancelled(first_failure).await.unwrap_or(Ok(()))
 }

@@ -9,7 +9,7 @@ use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_ports::verify::Verified;
 use futures::TryStreamExt as _;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// What the members are.
 #[derive(Clone, Copy, PartialEq)]
@@ -164,6 +164,23 @@ fn a_driver_that_was_replaced_changes_nothing_at_postgres() -> TestResult {
 #[test]
 fn a_driver_that_was_replaced_changes_nothing_at_mariadb() -> TestResult {
     a_driver_that_was_replaced_changes_nothing(Engine::Maria)
+}
+
+#[test]
+fn members_of_a_store_that_is_marked_stale_do_not_open_the_group() -> TestResult {
+    let mut rig = rig(Members::Embedded)?;
+    rig.run().mark_group_members_stale()?;
+    rig.restart()?;
+    let is_reported = || {
+        let groups = rig.run().block_on(rig.node().groups());
+        groups.iter().filter_map(|group| group.problem.as_ref()).any(|why| why.matches("has lost data").count() == 3)
+    };
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while !is_reported() {
+        assert!(Instant::now() < deadline, "{:?}", rig.run().block_on(rig.node().groups()));
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    Ok(())
 }
 
 fn set_members(rig: &Rig, members: &str) -> TestResult {

@@ -104,8 +104,13 @@ impl Progress {
         self.stage == Stage::Rebuilding
     }
 
+    /// Returns true if it answered its seal without data that counts, and has not started to catch up.
+    pub fn lacks_data(&self) -> bool {
+        self.standing != Standing::Voter && matches!(self.stage, Stage::Sealed(_))
+    }
+
     /// Whether a new driver could count it, as far as is known.
-    fn is_sealed_voter(&self) -> bool {
+    pub fn is_sealed_voter(&self) -> bool {
         self.standing == Standing::Voter && matches!(self.stage, Stage::Sealed(_) | Stage::Aligned { .. })
     }
 
@@ -155,6 +160,8 @@ pub struct Driver {
     /// Members that need batches up to here are not waited for.
     expired: Index,
     is_over: bool,
+    /// The member whose log is adopted even without a quorum.
+    survivor: Option<SiteId>,
 }
 
 impl Driver {
@@ -162,7 +169,13 @@ impl Driver {
     pub fn new(epoch: Epoch, stored: Rule, wanted: Rule) -> Driver {
         let members = stored.members.union(&wanted.members).map(|member| (*member, Progress::default())).collect();
         let change = (wanted != stored).then_some(Change { next: wanted, joint_from: None });
-        Driver { epoch, rule: stored, change, members, log: None, expired: 0, is_over: false }
+        Driver { epoch, rule: stored, change, members, log: None, expired: 0, is_over: false, survivor: None }
+    }
+
+    /// Lets the driver adopt a log as soon as `survivor` is sealed as a voter, without a quorum. This can lose
+    /// committed batches. The caller must report every other member as blank until it is rebuilt.
+    pub fn recover_from(&mut self, survivor: SiteId) {
+        self.survivor = Some(survivor);
     }
 
     /// Its epoch.
@@ -299,6 +312,22 @@ impl Driver {
         }
     }
 
+    /// Starts to rebuild a member. Returns false, and changes nothing, if it is down or the group cannot spare it now.
+    pub fn rebuild(&mut self, member: SiteId) -> bool {
+        let Some(progress) = self.members.get_mut(&member) else { return false };
+        if progress.is_rebuilding() {
+            return true;
+        }
+        let differed = std::mem::replace(&mut progress.differs, true);
+        let can_start = self.is_to_be_rebuilt(member);
+        if can_start {
+            self.advance();
+        } else {
+            self.members.entry(member).and_modify(|progress| progress.differs = differed);
+        }
+        can_start
+    }
+
     /// Batches up to this one are kept no longer for members that lag.
     pub fn expire(&mut self, through: Index) {
         self.expired = self.expired.max(through);
@@ -410,7 +439,8 @@ impl Driver {
             Stage::Sealed(log) if log.standing == Standing::Voter => Some((*member, log)),
             _ => None,
         });
-        if sealed.clone().count() < self.rule.seal_quorum() {
+        let has_survivor = sealed.clone().any(|(member, _)| Some(member) == self.survivor);
+        if !has_survivor && sealed.clone().count() < self.rule.seal_quorum() {
             return None;
         }
         // The history has to reach as far back as anybody's batches do.

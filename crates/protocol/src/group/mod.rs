@@ -23,6 +23,7 @@
 //! 1. No two drivers have the same epoch, and a later driver has a greater one.
 //! 2. A member carries a request out atomically, and answers when that is durable. One that is given up is carried out before the next `Seal`, or never.
 //! 3. A member that loses its data loses all of it, and no earlier driver is at work when it is built anew: it has forgotten its promises.
+//!    The caller reports a member that lost only part of its data as blank.
 //! 4. An earlier driver stores no rule after a later one has read it.
 //!
 //! # What it does not give

@@ -67,6 +67,11 @@ impl Subject {
                 return Ok(Some(driver.source(parse(Some(index))?).map_or("none".into(), |member| list([&member]))));
             }
             ["expire", through] => driver.expire(parse(Some(through))?),
+            ["survivor", member] => driver.recover_from(SiteId(parse(Some(member))?)),
+            ["rebuild", member] => {
+                let has_started = driver.rebuild(SiteId(parse(Some(member))?));
+                return Ok((!has_started).then(|| "refused".into()));
+            }
             ["stored"] => driver.rule_stored(),
             [members, news @ ..] => {
                 for member in sites(members)? {

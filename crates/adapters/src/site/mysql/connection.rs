@@ -12,6 +12,7 @@ use atoll_model::{Error, Result};
 use mysql_async::prelude::Queryable as _;
 use mysql_async::{Conn, DriverError};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Connections of a site.
 pub(super) type Pool = pool::Pool<Connector>;
@@ -24,9 +25,19 @@ pub(super) fn mark(run: &str) -> String {
     format!("{run}/")
 }
 
+/// The server's `max_allowed_packet` as last read, or 0 if it must be read again. A session keeps the limit that it
+/// started with, so the pools discard connections that have another one.
+pub(super) type PacketLimit = Arc<AtomicUsize>;
+
 /// A pool of so many connections at most; none is made yet.
-pub(super) fn pool(options: &MysqlOptions, site: &SiteName, owner: &Option<Owner>, size: usize) -> Arc<Pool> {
-    let connector = Connector { options: options.clone(), site: site.clone(), owner: owner.clone() };
+pub(super) fn pool(
+    options: &MysqlOptions,
+    site: &SiteName,
+    owner: &Option<Owner>,
+    packet_limit: PacketLimit,
+    size: usize,
+) -> Arc<Pool> {
+    let connector = Connector { options: options.clone(), site: site.clone(), owner: owner.clone(), packet_limit };
     Pool::new(connector, options.limits, site.clone(), size)
 }
 
@@ -63,6 +74,7 @@ pub(super) struct Connection {
     pub(super) timeout_ends_all: bool,
     /// Bytes of a statement at most, with its parameters.
     pub(super) max_packet: usize,
+    pub(super) packet_limit: PacketLimit,
     /// It is not to be used again.
     pub(super) broken: bool,
 }
@@ -72,6 +84,7 @@ pub(super) struct Connector {
     options: MysqlOptions,
     site: SiteName,
     owner: Option<Owner>,
+    packet_limit: PacketLimit,
 }
 
 impl Connector {
@@ -154,11 +167,14 @@ impl pool::Connector for Connector {
             );
             conn.query_drop(locks).await.map_err(told)?;
         }
-        Ok(Connection { conn, flavor, timeout_ends_all, max_packet, broken: false })
+        self.packet_limit.store(max_packet, Ordering::Relaxed);
+        let packet_limit = self.packet_limit.clone();
+        Ok(Connection { conn, flavor, timeout_ends_all, max_packet, packet_limit, broken: false })
     }
 
     fn is_closed(&self, connection: &Connection) -> bool {
-        connection.broken || connection.conn.is_disconnected()
+        let is_outdated = connection.max_packet != self.packet_limit.load(Ordering::Relaxed);
+        connection.broken || is_outdated || connection.conn.is_disconnected()
     }
 
     async fn try_out(&self, connection: &mut Connection) -> bool {

@@ -6,7 +6,7 @@
 //! next statement; if it fails, so does that statement and every later one: nothing is ever executed outside of the transaction
 //! that it was meant for.
 
-use super::connection::{Flavor, Lease, Pool};
+use super::connection::{Flavor, Lease, PacketLimit, Pool};
 use super::error::number;
 use super::values::Params;
 use crate::site::branch::ended;
@@ -100,6 +100,7 @@ pub(super) struct Link {
     timeout_ends_all: bool,
     /// Bytes of a statement at most, with its parameters.
     pub(super) max_packet: usize,
+    pub(super) packet_limit: PacketLimit,
     /// Commands that go ahead of the next statement.
     queued: Mutex<String>,
     /// Why nothing can be done with it any more.
@@ -126,6 +127,7 @@ impl Link {
             id: lease.conn.id(),
             timeout_ends_all: lease.timeout_ends_all,
             max_packet: lease.max_packet,
+            packet_limit: lease.packet_limit.clone(),
             prepared: AtomicBool::new(false),
             open: AtomicBool::new(kind != Kind::Single),
             kind,
@@ -267,6 +269,8 @@ impl Link {
         if sql.len() + params.size() <= self.max_packet {
             return Ok(());
         }
+        // The limit may have been raised since this connection was opened. The next transaction gets a new one.
+        self.packet_limit.store(0, Ordering::Relaxed);
         Err(Error::new(ErrorKind::ProgramLimit, format!("a row is too large for site \"{}\"", self.site.0))
             .detail(format!("It takes packets of {} bytes.", self.max_packet))
             .hint("Raise max_allowed_packet of that server."))

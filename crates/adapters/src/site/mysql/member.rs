@@ -14,6 +14,7 @@ use crate::site::member::{self, Flaw};
 use atoll_model::{ErrorKind, Result};
 use mysql_async::Row;
 use std::collections::HashMap;
+use std::sync::atomic::Ordering;
 
 /// Those that are looked at. No server has all of them.
 const VARIABLES: &str = "'read_only', 'super_read_only', 'transaction_read_only', 'tx_read_only', 'innodb_read_only', \
@@ -62,6 +63,17 @@ pub(super) async fn check_server(site: &Shared) -> Result<()> {
         site.pool.close_idle();
     }
     member::judge_server(&site.name, &flaws)
+}
+
+/// Reads `max_allowed_packet`. If it has changed, the site's pools replace their connections.
+pub(super) async fn packet_limit(site: &Shared) -> Result<Option<usize>> {
+    let link = site.control("").await?;
+    let rows = link.text("SELECT @@global.max_allowed_packet").await?;
+    let limit = rows.first().and_then(|row| usize::try_from(number(row, 0)).ok());
+    if let Some(limit) = limit {
+        link.packet_limit.store(limit, Ordering::Relaxed);
+    }
+    Ok(limit)
 }
 
 /// The servers of which it is a replica.

@@ -105,9 +105,10 @@ impl MysqlSite {
     pub fn open(site: &Definition, participant: ParticipantId, owner: Option<Owner>) -> Result<Arc<Self>> {
         let options = MysqlOptions::of(site)?;
         let name = SiteName(site.name.clone());
+        let packet_limit = connection::PacketLimit::default();
         let shared = Arc::new(Shared {
-            pool: connection::pool(&options, &name, &owner, options.limits.pool_size),
-            control: connection::pool(&options, &name, &owner, CONTROL_CONNECTIONS),
+            pool: connection::pool(&options, &name, &owner, packet_limit.clone(), options.limits.pool_size),
+            control: connection::pool(&options, &name, &owner, packet_limit, CONTROL_CONNECTIONS),
             owner,
             system: System::new(&options.schema),
             name,
@@ -482,6 +483,10 @@ impl Site for MysqlSite {
 
     async fn check_member(&self) -> Result<()> {
         self.shared.control.in_time(member::check_server(&self.shared)).await
+    }
+
+    async fn statement_limit(&self) -> Result<Option<usize>> {
+        self.shared.control.in_time(member::packet_limit(&self.shared)).await
     }
 
     async fn check_member_table(&self, at: &Replica) -> Result<()> {

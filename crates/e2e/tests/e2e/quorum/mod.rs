@@ -5,6 +5,7 @@
 
 mod members;
 mod refusals;
+mod restores;
 mod rounds;
 mod tables;
 

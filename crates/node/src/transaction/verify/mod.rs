@@ -14,6 +14,7 @@ mod orphans;
 use super::Txn;
 use super::misplaced::Parent;
 use super::placement::Describe as _;
+use crate::groups::is_uncompared;
 use crate::node::Node;
 use atoll_model::{Error, ErrorKind, FragmentBounds, Fragmentation, ParticipantId, Result, SiteId, Table, Value};
 use atoll_ports::cluster::{TableLock, Transaction as _};
@@ -145,12 +146,38 @@ impl<'t> Verifier<'t> {
                 }
             }
             self.summary.copies += copies.len() as u64;
+            for copy in &copies {
+                self.count_members(copy, copies.len() > 1).await;
+            }
             if copies.len() > 1 {
                 self.compare(copies).await;
             }
         }
         self.summary.findings = self.findings.len() as u64;
         self.findings.into_iter().map(Verified::Finding).chain([Verified::Table(self.summary)]).collect()
+    }
+
+    /// Counts the members that a replica group compared in [`Verifier::look_at`], each with the leader's rows.
+    /// `is_compared`: the leader's rows are counted anyway, by the comparison with the fragment's other copies.
+    async fn count_members(&mut self, copy: &Copy, is_compared: bool) {
+        let catalog = self.txn.definitions().catalog.clone();
+        let is_about_copy =
+            |finding: &&Finding| finding.site == copy.site && finding.fragment.as_ref() == Some(&copy.fragment);
+        let was_read = |member: &SiteId| {
+            let name = catalog.site_name(*member);
+            !self.findings.iter().filter(is_about_copy).any(|finding| is_uncompared(finding, &name))
+        };
+        let members = catalog.stored_at(copy.replica.site).into_iter().filter(was_read).count() as u64;
+        if members < 2 {
+            return;
+        }
+        self.summary.copies += members - 1;
+        match copy.tried(copy.branch.digest(&copy.replica, &KeyRange::ALL)).await {
+            Ok(digest) => self.summary.compared += digest.rows * (members - u64::from(is_compared)),
+            Err(error) => {
+                self.failed(copy, &error);
+            }
+        }
     }
 
     /// The copies of a fragment that can be reached.

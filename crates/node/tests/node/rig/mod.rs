@@ -103,6 +103,12 @@ impl Run {
         self.runtime.spawn(what)
     }
 
+    /// Does to the store what a node does when the cluster finds it rolled back.
+    pub fn mark_group_members_stale(&self) -> TestResult {
+        let engine = EmbeddedEngine::new(self.store.clone(), ParticipantId(0), 1 << 20)?;
+        Ok(self.block_on(engine.mark_group_members_stale())?)
+    }
+
     /// Dies: whatever it was doing does not go on.
     pub fn die(self) {
         let Run { node, store, runtime, .. } = self;

@@ -16,7 +16,7 @@ pub(super) fn tables() -> Vec<Definition> {
         ),
         asked(
             "group_members",
-            "group_name:t member:t role:t stored:l applied:l lag:l latency_us:l uptime_s:l crashes:l problem:t",
+            "group_name:t member:t role:t stored:l applied:l lag:l latency_us:l uptime_s:l crashes:l problem:t stuck:b",
             |Asking { cluster, .. }| {
                 let members = |GroupInfo { name, members, .. }| members.into_iter().map(move |x| member(&name, x));
                 async move { cluster.groups().await.into_iter().flat_map(members).collect() }.boxed()
@@ -44,6 +44,7 @@ fn group(x: GroupInfo) -> Row {
 }
 
 fn member(group: &str, x: MemberInfo) -> Row {
+    let is_stuck = x.is_stuck();
     vec![
         t(group),
         t(x.name),
@@ -55,5 +56,6 @@ fn member(group: &str, x: MemberInfo) -> Row {
         number(x.uptime.as_secs()),
         Value::Int8(x.crashes.into()),
         maybe(x.problem),
+        Value::Bool(is_stuck),
     ]
 }

@@ -1,0 +1,33 @@
+//! The restore count of a store, by which drivers of replica groups recognize stale members.
+//!
+//! Invariant: the count only grows, so a member that recorded an earlier count stays stale until it is rebuilt.
+
+use super::EmbeddedEngine;
+use atoll_model::{Error, ErrorKind, Result};
+use atoll_storage::{Txn, TxnOptions};
+
+/// The key of the count among the node's own values.
+const KEY: &[u8] = b"restore_count";
+
+impl EmbeddedEngine {
+    /// Durably marks every replica group member in this store as stale. Such a member keeps its rows, but counts for
+    /// no quorum until it is rebuilt. Call it before other nodes can reach the store. Repeating it is harmless.
+    ///
+    /// # Errors
+    /// Those of reading and writing the store.
+    pub async fn mark_group_members_stale(&self) -> Result<()> {
+        let txn = self.store.begin(TxnOptions::default());
+        let count = self.restore_count(&txn)?.unwrap_or(0) + 1;
+        txn.put(&self.meta, KEY, &count.to_le_bytes())?;
+        txn.use_reserve();
+        txn.commit().await.map(drop)
+    }
+
+    /// Returns `None` if the store was never marked.
+    pub(super) fn restore_count(&self, txn: &Txn) -> Result<Option<i64>> {
+        let Some(stored) = txn.get(&self.meta, KEY)? else { return Ok(None) };
+        let bytes = <[u8; 8]>::try_from(stored.payload())
+            .map_err(|_| Error::new(ErrorKind::DataCorrupted, "the stored restore count is damaged"))?;
+        Ok(Some(i64::from_le_bytes(bytes)))
+    }
+}

@@ -1,0 +1,130 @@
+//! Compares the table definitions in a group's log with the catalog, before a driver's first leader serves.
+//!
+//! They disagree only if one side was restored. If the catalog is older, it would reuse the ids of the members' newer
+//! fragments and write rows with the wrong columns, so the group stays closed. After an operator accepts a loss, the
+//! members' tables are changed to match the catalog, whichever side is older.
+//!
+//! Invariant: a definition is committed in the log only after it is committed in the catalog.
+
+use super::branch::GroupBranch;
+use super::driver::unavailable;
+use super::entry::damaged;
+use super::leader::{Leader, Place};
+use super::member::logged;
+use super::roster;
+use super::supervise::Supervised;
+use atoll_model::{Catalog, ErrorKind, FragmentId, Result, SiteId, Table};
+use atoll_ports::site::{BranchOptions, Replica};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Pause before a comparison that failed is repeated, with the catalog of that moment.
+const RETRY: Duration = Duration::from_millis(500);
+
+/// Returns when the leader may serve. Until then the group reports the cause. `reconcile`: a loss was accepted.
+pub(super) async fn wait_until_consistent(group: &Supervised, leader: &Arc<Leader>, reconcile: bool) {
+    let name = leader.place.driver.name();
+    loop {
+        let checked = if reconcile { make_consistent(group, leader).await } else { check(group, &leader.place).await };
+        let error = match checked {
+            Ok(()) => break,
+            // The member is probably lost, and another one will lead.
+            Err(error) if error.kind() == ErrorKind::SerializationFailure => None,
+            Err(error) if error.kind() == ErrorKind::SiteUnavailable => Some(error),
+            Err(error) => Some(unavailable(name, format!("its tables do not match the catalog: {}", error.message()))),
+        };
+        if let Some(error) = error {
+            group.block(error);
+        }
+        sleep(RETRY).await;
+    }
+    group.unblock();
+}
+
+/// Fails if the members have definitions that the catalog does not know yet.
+async fn check(group: &Supervised, place: &Place) -> Result<()> {
+    let stored = read_definitions(place).await?;
+    let (catalog, definition) = (group.catalog(), &place.driver.setup.group);
+    let wanted = replicas_at(&catalog, definition.id);
+    for (fragment, table) in &stored {
+        let table = parse(table)?;
+        if fragment.0 >= catalog.next_id || wanted.get(fragment).is_some_and(|at| is_newer(&table, &at.table)) {
+            let cause = format!(
+                "its members have a newer definition of table \"{}\" than the catalog, which was restored from an \
+                 older backup",
+                table.name
+            );
+            let remedy = "Restore a newer backup of the data directory. Or drop the newer tables and columns";
+            return Err(group.loss_error(definition, &cause, remedy));
+        }
+    }
+    Ok(())
+}
+
+/// Returns true if `stored` has gained or dropped a column or an index since it was defined as `known`.
+fn is_newer(stored: &Table, known: &Table) -> bool {
+    stored.next_column > known.next_column
+        || stored.next_index > known.next_index
+        || known.columns.iter().any(|column| column.id.0 < stored.next_column && stored.position(column.id).is_none())
+        || known.indexes.iter().any(|index| index.id.0 < stored.next_index && stored.index(index.id).is_none())
+}
+
+/// Creates, alters and drops the members' tables until they match the catalog.
+async fn make_consistent(group: &Supervised, leader: &Arc<Leader>) -> Result<()> {
+    let (place, catalog) = (&leader.place, group.catalog());
+    let stored = read_definitions(place).await?;
+    let wanted = replicas_at(&catalog, place.driver.setup.group.id);
+    let unknown: Vec<FragmentId> = stored.keys().copied().filter(|fragment| !wanted.contains_key(fragment)).collect();
+    let mut changed = vec![];
+    for (fragment, at) in wanted {
+        let before = stored.get(&fragment).map(String::as_str);
+        if before != Some(logged(&at.table)?.as_str()) {
+            changed.push((at, before.map(parse).transpose()?));
+        }
+    }
+    if !unknown.is_empty() || !changed.is_empty() {
+        // Prepared transactions would hold their locks forever: recovery resolves them only once a leader serves.
+        for name in &leader.inherited {
+            leader.clone().finish(name.clone(), false).await?;
+        }
+    }
+    for fragment in unknown {
+        GroupBranch::purge(leader.clone(), fragment).await?;
+    }
+    for (at, before) in changed {
+        let branch = GroupBranch::begin(place.clone(), Some(leader.clone()), BranchOptions::default()).await?;
+        branch.define(&at, before.as_ref()).await?;
+        for index in &at.table.indexes {
+            if before.as_ref().is_some_and(|before| before.index(index.id).is_none()) {
+                branch.build_index(&at, index.id).await?;
+            }
+        }
+        branch.commit().await?;
+    }
+    roster::store(group, &place.driver.setup, |roster| roster.reconcile = false).await.map(drop)
+}
+
+async fn read_definitions(place: &Place) -> Result<BTreeMap<FragmentId, String>> {
+    let store = &place.member.store;
+    let branch = place.ask(store.read()).await?;
+    Ok(place.ask(store.definitions(&*branch)).await?.into_iter().collect())
+}
+
+fn parse(table: &str) -> Result<Table> {
+    serde_json::from_str(table).map_err(damaged)
+}
+
+/// The replicas that the catalog places at a group.
+fn replicas_at(catalog: &Catalog, group: SiteId) -> BTreeMap<FragmentId, Replica> {
+    let mut replicas = BTreeMap::new();
+    for table in catalog.tables.values() {
+        for fragment in table.fragments.iter().chain(table.heirs()) {
+            if fragment.copies().any(|site| site == group) {
+                replicas.insert(fragment.id, Replica { site: group, fragment: fragment.id, table: table.clone() });
+            }
+        }
+    }
+    replicas
+}

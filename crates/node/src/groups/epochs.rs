@@ -1,0 +1,66 @@
+//! Assigns epochs to the drivers of a group.
+//!
+//! The upper half of an epoch is the node's run number. A restored data directory repeats run numbers, so the lower
+//! half starts at a random value, and a process skips past the epochs that it finds at members when it starts.
+//!
+//! Invariants: epochs increase. A process that is fenced at a member it had sealed never overtakes the other driver,
+//! because the two would keep fencing each other.
+
+use atoll_model::SiteId;
+use atoll_protocol::group::Epoch;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+
+/// The epochs of one group in this process.
+#[derive(Default)]
+pub(super) struct Epochs {
+    last: Mutex<Epoch>,
+    /// The members that a driver of this process has sealed.
+    sealed: Mutex<BTreeSet<SiteId>>,
+}
+
+impl Epochs {
+    /// Returns the epoch of the next driver.
+    pub(super) fn next(&self, run: u32) -> Epoch {
+        let (mut last, run) = (self.last.lock(), u64::from(run));
+        *last = if *last >> 32 < run { start_of(run) } else { *last + 1 };
+        *last
+    }
+
+    pub(super) fn note_sealed(&self, member: SiteId) {
+        self.sealed.lock().insert(member);
+    }
+
+    /// Makes the next epoch greater than the one that `member` promised, unless the member was taken from this process.
+    pub(super) fn overtake(&self, member: SiteId, promised: Epoch) {
+        let was_sealed = self.sealed.lock().contains(&member);
+        let mut last = self.last.lock();
+        if !was_sealed && promised > *last {
+            *last = start_of((promised >> 32) + 1);
+        }
+    }
+}
+
+/// A random epoch of a run, with room for three billion more.
+fn start_of(run: u64) -> Epoch {
+    (run << 32) | u64::from(rand::random::<u32>() >> 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_earlier_process_is_overtaken_and_a_later_one_is_not() {
+        let (epochs, member) = (Epochs::default(), SiteId(1));
+        let first = epochs.next(3);
+        assert_eq!((first >> 32, epochs.next(3)), (3, first + 1));
+
+        epochs.overtake(member, (7 << 32) | 5);
+        assert_eq!(epochs.next(3) >> 32, 8);
+
+        epochs.note_sealed(member);
+        epochs.overtake(member, 9 << 32);
+        assert_eq!(epochs.next(3) >> 32, 8);
+    }
+}

@@ -1,0 +1,162 @@
+//! Repairs that an operator requests: continuing after a loss of data, and rebuilding one member.
+//!
+//! Invariant: a loss is accepted only for a group that cannot open by itself. The roster records the acceptance before
+//! any member is changed, so after a crash in between the group is still closed and the request can be repeated.
+
+use super::check::PATIENCE;
+use super::driver::{Driver, State, unavailable};
+use super::rebuild;
+use super::rollback::RollbackDetector;
+use super::roster::Roster;
+use super::store::Inspection;
+use super::supervise::{Setup, Supervised};
+use crate::node::Node;
+use atoll_model::{Error, ErrorKind, Result, SiteId};
+use atoll_protocol::group::{Progress, Standing};
+use futures::future::join_all;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+/// An accepted loss, for the next driver to carry out.
+pub(super) struct Recovery {
+    /// The member to continue from. `None`: the log is intact, and only the definitions disagree with the catalog.
+    pub(super) survivor: Option<SiteId>,
+    pub(super) done: oneshot::Sender<Result<()>>,
+}
+
+/// Reopens a group that cannot open because it lost data. The group continues from its most advanced member, and
+/// rebuilds the others. Call it on the coordinating node.
+///
+/// Returns false, and changes nothing, if the group can open by itself or too few members answer to commit anything.
+///
+/// # Errors
+/// Those of reading the roster, and of preparing the member.
+pub(crate) async fn accept_loss(node: &Arc<Node>, group: SiteId) -> Result<bool> {
+    let Some(site) = node.sites.group(group) else { return Ok(false) };
+    let supervised = site.supervised();
+    let Some(setup) = supervised.current_setup() else { return Ok(false) };
+    let Some(roster) = Roster::read(&*setup.home().await?, group)? else { return Ok(false) };
+    let driver = supervised.current_driver().ok();
+    let survivor = if driver.as_ref().is_some_and(|driver| driver.look(has_complete_voter)) {
+        if supervised.blocked_by().is_none() {
+            return Ok(false);
+        }
+        None
+    } else {
+        let watermarks = driver.map(|driver| driver.update_watermarks()).unwrap_or_default();
+        let detector = RollbackDetector::new(&roster, watermarks, None);
+        let Some(survivor) = choose_survivor(supervised, &setup, &roster, &detector).await else { return Ok(false) };
+        Some(survivor)
+    };
+    let (done, outcome) = oneshot::channel();
+    *supervised.recovery.lock() = Some(Recovery { survivor, done });
+    supervised.setup.send_modify(|_| ());
+    let Some(Ok(outcome)) = supervised.stopped.run_until_cancelled(outcome).await else {
+        return Err(unavailable(&setup.group.name, "its recovery was interrupted"));
+    };
+    outcome?;
+    // A small group serves again when this returns. A large one is still rebuilding its members.
+    setup.seat.leader().await;
+    Ok(true)
+}
+
+/// Returns true if a voter has the whole committed log, so that the driver can rebuild the other members by itself.
+fn has_complete_voter(state: &State) -> bool {
+    let log = &state.log;
+    state.those(Progress::votes).map(|known| known.member.id()).any(|id| match log.committed() {
+        0 => log.adopted_from() == Some(id),
+        committed => log.progress(id).is_some_and(|progress| progress.matched >= committed),
+    })
+}
+
+/// Returns the most advanced member that answers, or `None` if no loss needs to be accepted or none can be.
+async fn choose_survivor(
+    group: &Supervised,
+    setup: &Setup,
+    roster: &Roster,
+    detector: &RollbackDetector,
+) -> Option<SiteId> {
+    let answers = join_all(roster.rule.members.iter().map(|id| timeout(PATIENCE, inspect(setup, *id)))).await;
+    let answered: Vec<(SiteId, Inspection)> =
+        roster.rule.members.iter().zip(answers).filter_map(|(id, answer)| Some((*id, answer.ok()?.ok()?))).collect();
+    let intact = answered.iter().filter(|(id, found)| {
+        found.log.standing == Standing::Voter && !found.is_marked_stale && !detector.is_stale(*id, &found.log)
+    });
+    let can_open = roster.conflict.is_none() && intact.count() >= roster.rule.seal_quorum();
+    if can_open || answered.len() < roster.rule.commit_quorum() {
+        return None;
+    }
+    for (id, found) in &answered {
+        group.epochs.overtake(*id, found.epoch);
+    }
+    let most_advanced = answered.iter().max_by_key(|(_, found)| {
+        // The rows of a member that was just rebuilt are ahead of its log.
+        let index = found.log.last.max(found.applied.index);
+        (found.log.standing != Standing::Blank, found.log.history.epoch_of(index), index)
+    });
+    most_advanced.map(|(id, _)| *id)
+}
+
+async fn inspect(setup: &Setup, id: SiteId) -> Result<Inspection> {
+    let member = setup.open(id)?;
+    if member.store.exists().await? { member.store.inspect().await } else { Ok(Inspection::default()) }
+}
+
+/// Makes the survivor of an accepted loss a voter, before the driver starts its tasks.
+pub(super) async fn promote(driver: &Driver, survivor: SiteId) -> Result<()> {
+    let member = driver.setup.open(survivor)?;
+    let store = &member.store;
+    let promoted = async {
+        if store.exists().await? {
+            if store.seal(driver.epoch).await?.standing != Standing::Blank {
+                return store.promote(driver.epoch).await;
+            }
+            rebuild::empty(driver, &member).await?;
+        }
+        // No member has a complete copy, so the group starts empty.
+        store.create(driver.epoch, Standing::Voter).await?.commit().await.map(drop)
+    };
+    promoted.await.map_err(|error| member.blame(&error))
+}
+
+/// Rebuilds a member from another one, and waits until it counts for commits again. Call it on the coordinating node.
+///
+/// # Errors
+/// `UndefinedObject`: it is not a member; `NotInPrerequisiteState`: it is down, or the group cannot spare it now;
+/// `SiteUnavailable`: the rebuild was interrupted.
+pub(crate) async fn rebuild_member(node: &Arc<Node>, group: SiteId, member: SiteId) -> Result<()> {
+    let catalog = node.definitions.load().catalog.clone();
+    let (group_name, name) = (catalog.site_name(group), catalog.site_name(member));
+    let Some(site) = node.sites.group(group).filter(|_| catalog.stored_at(group).contains(&member)) else {
+        let message = format!("site \"{name}\" is not a member of replica group \"{group_name}\"");
+        return Err(Error::new(ErrorKind::UndefinedObject, message));
+    };
+    let driver = site.leader().await?.place.driver.clone();
+    let has_started = driver.change(|state| {
+        let has_started = state.log.rebuild(member);
+        if has_started {
+            state.known(member).problem = None;
+        }
+        has_started
+    });
+    if !has_started {
+        let message = format!("cannot rebuild member \"{name}\" of replica group \"{group_name}\" now");
+        return Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
+            .detail("The member must be reachable, and the other members must form a quorum without it.")
+            .hint("Start the members that atoll.group_members shows as down."));
+    }
+    let outcome = |state: &State| {
+        let known = &state.members[&member];
+        match (state.log.progress(member), &known.problem) {
+            (Some(progress), _) if progress.votes() && !progress.differs => Some(Ok(())),
+            (Some(progress), Some(error)) if !progress.follows() && !progress.is_rebuilding() => {
+                Some(Err(known.member.blame(error)))
+            }
+            (Some(_), _) => None,
+            (None, _) => Some(Ok(())),
+        }
+    };
+    let finished = driver.over.run_until_cancelled(driver.until(outcome)).await;
+    finished.unwrap_or_else(|| Err(driver.unavailable(format!("the rebuild of member \"{name}\" was interrupted"))))
+}

@@ -1,0 +1,178 @@
+//! Detects members that were rolled back to an older state, and commits that the adopted log has lost.
+//!
+//! A member's *watermark* is the last committed position that it acknowledged. A driver knows it exactly, and stores it
+//! in the roster every few seconds for later drivers. A member is *stale* if its log ends before its watermark, or if
+//! its store says that it was restored. The protocol sees a stale member as blank: the member counts for no quorum and
+//! is rebuilt.
+//!
+//! Invariant: a member that has applied a commit which the adopted log lacks is not changed until an operator accepts
+//! the loss.
+
+use super::driver::Driver;
+use super::entry::Entry;
+use super::member::Member;
+use super::roster::Roster;
+use super::store::Inspection;
+use atoll_model::{Error, ErrorKind, Result, SiteId};
+use atoll_protocol::election::nomination::Position;
+use atoll_protocol::group::{self, Epoch, History, Index, MemberLog, Standing};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+
+/// The watermark of each member that has one.
+pub(super) type Watermarks = BTreeMap<SiteId, Position>;
+
+/// Decides which members are stale.
+pub(super) struct RollbackDetector {
+    watermarks: Mutex<Watermarks>,
+    /// See [`Roster::loss_accepted`].
+    loss_accepted: Epoch,
+    /// The member from which this driver continues after an accepted loss.
+    survivor: Option<SiteId>,
+}
+
+impl RollbackDetector {
+    /// `watermarks` are those of this process's previous driver, which may be newer than the roster's.
+    pub(super) fn new(roster: &Roster, mut watermarks: Watermarks, survivor: Option<SiteId>) -> Self {
+        for (member, position) in &roster.watermarks {
+            raise(&mut watermarks, *member, *position);
+        }
+        RollbackDetector { watermarks: Mutex::new(watermarks), loss_accepted: roster.loss_accepted, survivor }
+    }
+
+    /// Raises the watermarks to what the members have acknowledged by now, and returns them.
+    pub(super) fn update(&self, log: &group::Driver, members: impl Iterator<Item = SiteId>) -> Watermarks {
+        let mut watermarks = self.watermarks.lock();
+        watermarks.retain(|member, _| log.progress(*member).is_some());
+        for member in members {
+            let index = log.progress(member).map_or(0, |progress| progress.matched.min(log.committed()));
+            if let Some(epoch) = log.history().and_then(|history| history.epoch_of(index)).filter(|_| index > 0) {
+                raise(&mut watermarks, member, Position { epoch, index });
+            }
+        }
+        watermarks.clone()
+    }
+
+    /// Returns true if a member with this log must be rebuilt before it counts again.
+    pub(super) fn is_stale(&self, member: SiteId, log: &MemberLog) -> bool {
+        let is_behind = self.watermarks.lock().get(&member).is_some_and(|watermark| log.position() < *watermark);
+        (is_behind && log.standing == Standing::Voter) || self.is_abandoned(member, log)
+    }
+
+    /// Returns true if an operator gave up this log by accepting a loss.
+    fn is_abandoned(&self, member: SiteId, log: &MemberLog) -> bool {
+        self.survivor != Some(member) && log.history.epoch_of(Index::MAX).unwrap_or(0) < self.loss_accepted
+    }
+}
+
+fn raise(watermarks: &mut Watermarks, member: SiteId, position: Position) {
+    let watermark = watermarks.entry(member).or_default();
+    *watermark = position.max(*watermark);
+}
+
+/// Seals a member and returns its log. A stale member is reported as blank.
+pub(super) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> {
+    let (store, id) = (&member.store, member.id());
+    let log = match store.seal(driver.epoch).await {
+        Err(error) if error.kind() == ErrorKind::CoordinatorChanged => {
+            let promised = store.inspect().await?.epoch;
+            // While the lease is valid, no later coordinator exists: the promise is from before a restore.
+            if driver.setup.check_lease().is_ok() {
+                driver.epochs.overtake(id, promised);
+            }
+            return Err(error);
+        }
+        sealed => sealed?,
+    };
+    driver.epochs.note_sealed(id);
+    let is_marked = store.is_marked_stale(&*store.read().await?).await?;
+    // The protocol forgets what the member acknowledged when it receives this log.
+    driver.update_watermarks();
+    if log.standing == Standing::Blank || !(is_marked || driver.rollbacks.is_stale(id, &log)) {
+        return Ok(log);
+    }
+    if !driver.look(|state| state.lacks_data(id)) {
+        tracing::warn!(group = driver.name(), member = member.name, "a member has stale data and must be rebuilt");
+    }
+    Ok(MemberLog::default())
+}
+
+/// Checks that aligning or rebuilding a member destroys no commit. `adopted` is the history of the driver's log.
+///
+/// # Errors
+/// `DataCorrupted` if it would. The group then stops.
+pub(super) async fn check_overwrite(driver: &Driver, member: &Member, adopted: &History) -> Result<()> {
+    let found = member.store.inspect().await?;
+    // With another epoch the member refuses the request anyway.
+    if found.epoch != driver.epoch
+        || found.log.standing == Standing::Blank
+        || driver.rollbacks.is_abandoned(member.id(), &found.log)
+        || !has_foreign_commit(driver, member, &found, adopted).await?
+    {
+        return Ok(());
+    }
+    driver.change(|state| state.conflict = Some(member.id()));
+    Err(Error::new(ErrorKind::DataCorrupted, "it has committed transactions that the group's log lacks"))
+}
+
+/// Returns true if the member has a batch that is known to be committed and is not in the adopted log.
+async fn has_foreign_commit(driver: &Driver, member: &Member, found: &Inspection, adopted: &History) -> Result<bool> {
+    let (store, log) = (&member.store, &found.log);
+    let is_foreign = |index: Index| {
+        adopted.epoch_of(index).zip(log.history.epoch_of(index)).is_some_and(|(ours, theirs)| ours != theirs)
+    };
+    let watermark = driver.update_watermarks().get(&member.id()).copied();
+    let acknowledged = watermark.filter(|at| at.index <= log.last && log.history.epoch_of(at.index) == Some(at.epoch));
+    // Members apply only committed batches.
+    if is_foreign(found.applied.index) || acknowledged.is_some_and(|at| is_foreign(at.index)) {
+        return Ok(true);
+    }
+    // A leader commits its own transactions before it applies their batches, and leaves a mark for each.
+    let Some(mut next) = (found.applied.index + 1..=log.last).find(|index| is_foreign(*index)) else {
+        return Ok(false);
+    };
+    let marks = store.marks(&*store.read().await?).await?;
+    while !marks.is_empty() && next <= log.last {
+        for batch in store.batches(next, log.last).await? {
+            if batch.entries()?.iter().any(|entry| matches!(entry, Entry::Commit { mark, .. } if marks.contains(mark)))
+            {
+                return Ok(true);
+            }
+            next = batch.index + 1;
+        }
+    }
+    Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use atoll_protocol::group::Rule;
+
+    fn voter(epoch: Epoch, last: Index) -> MemberLog {
+        MemberLog { standing: Standing::Voter, history: History::default().continued(0, 0, epoch), trimmed: 0, last }
+    }
+
+    fn roster() -> Roster {
+        Roster::new(Rule { members: [1, 2, 3].map(SiteId).into(), failures: 1 })
+    }
+
+    #[test]
+    fn a_voter_behind_its_watermark_is_stale() {
+        let at = |index| Watermarks::from([(SiteId(1), Position { epoch: 5, index })]);
+        let detector = RollbackDetector::new(&Roster { watermarks: at(10), ..roster() }, at(20), None);
+        assert!(detector.is_stale(SiteId(1), &voter(5, 19)));
+        assert!(detector.is_stale(SiteId(1), &voter(4, 30)));
+        assert!(!detector.is_stale(SiteId(1), &voter(5, 20)));
+        assert!(!detector.is_stale(SiteId(2), &voter(4, 1)), "a member that merely lags");
+    }
+
+    #[test]
+    fn only_the_survivor_outlives_an_accepted_loss() {
+        let roster = Roster { loss_accepted: 6, ..roster() };
+        let detector = RollbackDetector::new(&roster, Watermarks::new(), Some(SiteId(1)));
+        assert!(!detector.is_stale(SiteId(1), &voter(5, 10)));
+        assert!(detector.is_stale(SiteId(2), &voter(5, 99)));
+        assert!(!detector.is_stale(SiteId(2), &voter(6, 11)), "it was rebuilt");
+    }
+}
