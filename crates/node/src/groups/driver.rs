@@ -208,7 +208,7 @@ impl Driver {
         self.over
             .run_until_cancelled(self.until(outcome))
             .await
-            .unwrap_or_else(|| Err(self.unavailable("it begins anew")))
+            .unwrap_or_else(|| Err(self.unavailable("its driver is restarting")))
     }
 
     /// Raises the members' watermarks to what they have acknowledged by now, and returns them.

@@ -28,7 +28,7 @@ use tokio::time::timeout;
 /// How long a follower may take to catch up for a read, or for a purge.
 pub(super) const CATCH_UP: Duration = Duration::from_secs(1);
 /// How long an orderly stop waits for the watermarks to be stored.
-const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
+const RECORD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A group.
 pub(crate) struct GroupSite {
