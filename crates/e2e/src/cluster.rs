@@ -290,6 +290,26 @@ impl Cluster {
         self.answers(id)
     }
 
+    /// Copies the data directory of a stopped node, and returns the copy.
+    ///
+    /// # Errors
+    /// Those of copying.
+    pub fn copy_disk(&self, id: usize) -> io::Result<TempDir> {
+        let copy = TempDir::new_in(self._directory.path())?;
+        copy_directory(&self.node(id).data(), copy.path())?;
+        Ok(copy)
+    }
+
+    /// Replaces the data directory of a stopped node with a copy, or with an empty one.
+    ///
+    /// # Errors
+    /// Those of removing and copying.
+    pub fn replace_disk(&self, id: usize, copy: Option<&TempDir>) -> io::Result<()> {
+        let data = self.node(id).data();
+        std::fs::remove_dir_all(&data)?;
+        copy.map_or(Ok(()), |copy| copy_directory(copy.path(), &data))
+    }
+
     /// As [`Cluster::restart`], with this version's program from now on.
     ///
     /// # Errors
@@ -433,6 +453,11 @@ impl Cluster {
     pub fn logs(&self) -> String {
         self.nodes.iter().map(|node| format!("--- node {}\n{}\n", node.id, tail(&node.log()))).collect()
     }
+}
+
+fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
+    let status = Command::new("cp").arg("-aT").args([from, to]).status()?;
+    if status.success() { Ok(()) } else { Err(io::Error::other(format!("cp: {status}"))) }
 }
 
 /// Has a process take the time for another: so much later, or earlier.

@@ -36,7 +36,7 @@ pub(super) async fn begin_run(
         let catalog = membership::catalog(|key| consensus.value(key))?;
         is_new = catalog.is_none_or(|catalog| catalog.sites.values().all(|site| site.node() != Some(me)));
         if !is_new {
-            // MARK-STALE
+            engine.mark_group_members_stale().await?;
         }
     }
     let run = marks.begin_run(cluster, consensus.applied_index()).await?;

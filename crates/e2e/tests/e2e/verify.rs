@@ -47,6 +47,17 @@ fn what_was_changed_behind_atolls_back() {
     assert_eq!((quiet.status.code(), quiet.stdout.len()), (Some(1), 0), "{quiet:?}");
     assert_eq!(verify(&atoll, &["other"]).status.code(), Some(0));
 
+    run(&mut client, "CREATE ROLE guest");
+    assert_eq!(refused(&mut client, "SET ROLE guest; REBUILD FRAGMENT c AT hongkong").0, "42501");
+    assert_eq!(refused(&mut client, "SET ROLE guest; ACCEPT DATA LOSS FOR TABLE c").0, "42501");
+    assert_eq!(refused(&mut client, "REBUILD FRAGMENT other AT home").0, "55000");
+    assert_eq!(refused(&mut client, "REBUILD FRAGMENT c AT nowhere").0, "42704");
+    assert_eq!(refused(&mut client, "ACCEPT DATA LOSS FOR TABLE c").0, "55000");
+    run(&mut there, &format!("DELETE FROM atoll.{table} WHERE id = 8; INSERT INTO atoll.{table} VALUES (101, 0)"));
+    run(&mut client, "REBUILD FRAGMENT c AT hongkong");
+    assert_eq!(verify(&atoll, &["c"]).status.code(), Some(0));
+    assert_eq!(rows(&mut there, &format!("SELECT count(*), sum(n) FROM atoll.{table}")), ["100,5050"]);
+
     assert_eq!(verify(&atoll, &["none"]).status.code(), Some(3));
     assert_eq!(refused(&mut client, "VERIFY TABLE none").0, "42P01");
     assert_eq!(refused(&mut client, "VERIFY TABLE v").0, "42809");

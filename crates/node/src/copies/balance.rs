@@ -117,7 +117,7 @@ async fn give_up(node: &Arc<Node>, leaving: NodeId) -> Result<()> {
             ErrorKind::NotInPrerequisiteState,
             format!("node {leaving} is down, and has the only copy of rows of {}", tables.join(", ")),
         )
-        .hint("Start the node again. If its disk is lost, these rows are as well: drop the tables first."));
+        .hint("Start the node again. If its disk is lost, start it with an empty data directory and run ACCEPT DATA LOSS, or drop the tables."));
     }
     for site in lost.into_iter().filter(|site| catalog.can_set_behind(site.id, true)) {
         aside::change(node, CatalogCommand::SetBehind { site: site.name.clone(), lost: true }).await?;

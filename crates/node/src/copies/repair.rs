@@ -3,14 +3,16 @@
 //! Invariant: only ACCEPT DATA LOSS puts a replica that may lack committed rows back into service.
 
 use super::{aside, orders, patience};
+use crate::groups;
 use crate::node::Node;
 use crate::term::Question;
 use crate::transaction::columns_of;
-use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Replication, Result, SiteId, Table};
+use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, SiteId, Table};
 use atoll_ports::cluster::Cluster as _;
 use atoll_ports::repair::{LossScope, Repair};
 use atoll_ports::site::{BranchOptions, Replica};
 use futures::TryStreamExt as _;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,15 +53,16 @@ pub(crate) async fn repair(node: &Arc<Node>, repair: Repair) -> Result<Vec<Strin
 
 async fn rebuild(node: &Arc<Node>, table: &Arc<Table>, at: usize, site: SiteId, wait: bool) -> Result<()> {
     let fragment = &table.fragments[at];
-    match table.replication {
-        Replication::All => {
-            let site = node.catalog().site_name(site);
-            let (table, fragment) = (table.name.clone(), fragment.name.clone());
-            aside::change(node, CatalogCommand::RebuildCopy { table, fragment, site }).await?;
-        }
-        Replication::Quorum => return Err(Error::internal("GROUPS")),
-        Replication::Leaderless(_) => return Err(Error::internal("LEADERLESS")),
+    let catalog = node.catalog();
+    if table.leaderless().is_some() {
+        return Err(Error::internal("LEADERLESS"));
     }
+    let has_member = |copy: &&SiteId| catalog.is_group(**copy) && catalog.stored_at(**copy).contains(&site);
+    if let Some(group) = fragment.replicas.iter().find(has_member) {
+        return groups::rebuild_member(node, *group, site).await;
+    }
+    let (table, name) = (table.name.clone(), fragment.name.clone());
+    aside::change(node, CatalogCommand::RebuildCopy { table, fragment: name, site: catalog.site_name(site) }).await?;
     if wait { orders::wait_for(node, (fragment.id, site), &fragment.name).await } else { Ok(()) }
 }
 
@@ -85,6 +88,14 @@ async fn accept_losses(node: &Arc<Node>, catalog: &Catalog, scope: &LossScope) -
         }
     };
     let mut outcomes = vec![];
+    let copies = fragments.iter().flat_map(|(table, at)| table.fragments[*at].copies());
+    for group in copies.filter(|site| catalog.is_group(*site)).collect::<BTreeSet<_>>() {
+        if groups::accept_loss(node, group).await? {
+            let name = catalog.site_name(group);
+            tracing::warn!(group = name, "accepted the loss of data in a replica group");
+            outcomes.push(format!("replica group \"{name}\" goes on from its most advanced member"));
+        }
+    }
     for (table, at) in fragments {
         outcomes.extend(accept_loss(node, table, at, keep).await?);
     }

@@ -174,10 +174,7 @@ pub async fn work(node: u16, place: Place, ledger: Arc<Ledger>) {
 
 async fn set_up(place: &Place, ledger: &Ledger) {
     let mut client = Client::new(place.clone());
-    let sites = format!("SELECT 1 FROM atoll.sites HAVING count(DISTINCT node) = {NODES}");
-    while client.ask(&sites).await.map_or(0, |rows| rows.len()) == 0 {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    client.wait_for_sites().await;
     let fill = format!("INSERT INTO accounts SELECT g, {EACH} FROM generate_series(0, {}) g", ACCOUNTS - 1);
     for sql in SETUP.split(';').chain([fill.as_str()]) {
         while let Err(error) = client.ask(sql).await {
@@ -271,7 +268,7 @@ async fn settled(client: &mut Client, ledger: &Ledger) -> Result<()> {
     Ok(())
 }
 
-fn number(row: &Row) -> Option<i64> {
+pub fn number(row: &Row) -> Option<i64> {
     match row.first() {
         Some(Value::Int8(n)) => Some(*n),
         _ => None,
@@ -279,23 +276,31 @@ fn number(row: &Row) -> Option<i64> {
 }
 
 /// A client of a node, which connects again when it has to.
-struct Client {
+pub struct Client {
     place: Place,
     session: Option<Box<dyn Session>>,
 }
 
 impl Client {
-    fn new(place: Place) -> Self {
+    pub fn new(place: Place) -> Self {
         Client { place, session: None }
     }
 
-    async fn number(&mut self, sql: &str) -> Result<i64> {
+    pub async fn number(&mut self, sql: &str) -> Result<i64> {
         let rows = self.ask(sql).await?;
         rows.first().and_then(number).ok_or_else(|| Error::internal(format!("no number: {rows:?}")))
     }
 
+    /// Waits until every node has a site.
+    pub async fn wait_for_sites(&mut self) {
+        let sites = format!("SELECT 1 FROM atoll.sites HAVING count(DISTINCT node) = {NODES}");
+        while self.ask(&sites).await.map_or(0, |rows| rows.len()) == 0 {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
     /// Runs statements as one transaction.
-    async fn ask(&mut self, sql: &str) -> Result<Vec<Row>> {
+    pub async fn ask(&mut self, sql: &str) -> Result<Vec<Row>> {
         let mut session = match self.session.take() {
             Some(session) => session,
             None => self.connect().await?,

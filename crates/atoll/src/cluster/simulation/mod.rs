@@ -9,6 +9,7 @@
 //! that has failed may have to be run several times to fail again.
 
 mod client;
+mod disks;
 mod node;
 
 use std::io;
@@ -99,19 +100,26 @@ fn until(
     Ok(())
 }
 
-fn simulate(seed: u64) -> Result<Counts, String> {
-    let mut rng = Rng::new(seed);
-    let data = node::directory().map_err(|error| error.to_string())?;
-    let ledger = Arc::new(Ledger::default());
-    let mut sim = Builder::new()
+fn network<'a>(seed: u64, rng: &mut Rng) -> Sim<'a> {
+    Builder::new()
         .rng_seed(seed)
         .simulation_duration(Duration::from_secs(600))
         .min_message_latency(Duration::from_micros(200))
         .max_message_latency(Duration::from_millis(rng.between(1, 10)))
-        .build();
+        .build()
+}
+
+fn simulate(seed: u64) -> Result<Counts, String> {
+    let mut rng = Rng::new(seed);
+    let data = node::directory().map_err(|error| error.to_string())?;
+    let ledger = Arc::new(Ledger::default());
+    let mut sim = network(seed, &mut rng);
     for node in 1..=NODES {
         let (ledger, data) = (ledger.clone(), data.path().join(name(node)));
-        sim.host(name(node), move || node::run(node, data.clone(), ledger.clone()));
+        sim.host(name(node), move || {
+            let ledger = ledger.clone();
+            node::run(node, data.clone(), async move |place| client::work(node, place, ledger.clone()).await)
+        });
     }
     until(&mut sim, &ledger, PATIENCE, "the first transfer", |ledger| ledger.transfers() > 0)?;
 
@@ -172,6 +180,18 @@ fn listen(trace: Trace) {
     TOLD.lock().clear();
 }
 
+/// Runs a simulation, and prints the nodes' logs if it fails.
+fn logged<T: Send + 'static>(Run { seed, trace }: Run, simulate: fn(u64) -> Result<T, String>) -> Result<T, String> {
+    listen(trace);
+    let simulation = std::thread::Builder::new().stack_size(STACK).spawn(move || simulate(seed));
+    let simulated = simulation.map_err(|error| error.to_string())?.join();
+    let outcome = simulated.unwrap_or_else(|_| Err("the simulation has panicked".into()));
+    if outcome.is_err() {
+        println!("{}", String::from_utf8_lossy(&TOLD.lock()));
+    }
+    outcome
+}
+
 #[test]
 fn money_is_neither_lost_nor_made() -> Result<(), String> {
     let campaign = Campaign {
@@ -181,17 +201,7 @@ fn money_is_neither_lost_nor_made() -> Result<(), String> {
         regressions: include_str!("regressions.txt"),
         seconds: 20,
     };
-    let run = |Run { seed, trace }: Run| {
-        listen(trace);
-        let simulation = std::thread::Builder::new().stack_size(STACK).spawn(move || simulate(seed));
-        let simulated = simulation.map_err(|error| error.to_string())?.join();
-        let outcome = simulated.unwrap_or_else(|_| Err("the simulation has panicked".into()));
-        if outcome.is_err() {
-            println!("{}", String::from_utf8_lossy(&TOLD.lock()));
-        }
-        outcome
-    };
-    let explored = explore(campaign, |_| true, run)?;
+    let explored = explore(campaign, |_| true, |run| logged(run, simulate))?;
     assert!(explored.is_replay || explored.total.transfers > 0, "{:?}", explored.total);
     Ok(())
 }

@@ -13,7 +13,6 @@ use atoll_storage::{Store, StoreOptions};
 use tempfile::TempDir;
 use turmoil::net::{TcpListener, TcpStream};
 
-use super::client::{self, Ledger};
 use crate::cluster::{self, Member, Place};
 use crate::config::{ClusterConfig, ServeConfig};
 use crate::units::Span;
@@ -85,12 +84,12 @@ impl Drop for Process {
 }
 
 /// Runs a node and its clients until it is killed. Whoever looks after the process starts it again when it ends by itself.
-pub async fn run(node: u16, data: PathBuf, ledger: Arc<Ledger>) -> turmoil::Result {
+pub async fn run(node: u16, data: PathBuf, clients: impl AsyncFn(Place)) -> turmoil::Result {
     loop {
         match start(node, data.clone()).await {
             Ok((member, place)) => {
                 let _process = Process(member);
-                client::work(node, place, ledger.clone()).await;
+                clients(place).await;
             }
             Err(error) => tracing::info!(node, "a node has not started: {error}"),
         }

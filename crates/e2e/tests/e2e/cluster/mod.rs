@@ -3,6 +3,7 @@
 //! `ATOLL_CLUSTER_SECONDS` bounds the time of the test that kills nodes, `ATOLL_CLUSTER_SEED` repeats its choices (not the moments).
 
 mod deadlocks;
+mod disks;
 
 use atoll_e2e::bank::{TOTAL, Teller, open_at_nodes, settle};
 use atoll_e2e::budget;

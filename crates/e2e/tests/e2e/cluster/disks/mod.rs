@@ -1,0 +1,263 @@
+//! Nodes that return with an empty or restored data directory.
+//!
+//! Invariant under test: a result has every acknowledged row, or the statement fails.
+
+mod rounds;
+
+use super::TestResult;
+use atoll_e2e::asking::{becomes, connect, refused, rows, run};
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::server::Server;
+use atoll_e2e::wire::Client;
+
+/// One table for each kind of replication, with the options that make every acknowledged row visible to every read.
+const TABLES: [(&str, &str); 4] = [
+    ("catching_up", "replicas = 2, replication = 'all', on_replica_down = 'catch_up'"),
+    ("refusing", "replicas = 2, replication = 'all'"),
+    ("by_quorum", "replicas = 3, replication = 'quorum'"),
+    ("leaderless", "replicas = 3, replication = 'leaderless', write_quorum = 2, read_quorum = 2"),
+];
+
+const NOT_SERVING: &str = "SELECT (SELECT count(*) FROM atoll.replicas WHERE state <> 'serving')
+    + (SELECT count(*) FROM atoll.group_members WHERE role NOT IN ('leader', 'follower'))
+    + (SELECT count(*) FROM atoll.leaderless_copies WHERE in_sync IS NOT TRUE)";
+
+fn create(client: &mut Client, table: &str, options: &str) {
+    let options = ["fragments = 3", options].join(", ");
+    let options = options.trim_end_matches(", ");
+    run(client, &format!("CREATE TABLE {table} (id int PRIMARY KEY, n int) PARTITION BY HASH (id) WITH ({options})"));
+}
+
+fn insert(client: &mut Client, table: &str, from: u32, to: u32) {
+    run(client, &format!("INSERT INTO {table} SELECT g, 1 FROM generate_series({from}, {to}) g"));
+}
+
+/// Three nodes with 600 rows in each table. One fragment of each table has been split.
+fn cluster_with_tables() -> Cluster {
+    let cluster = Cluster::start(3);
+    let mut client = connect(&cluster);
+    for (table, options) in TABLES {
+        create(&mut client, table, options);
+        insert(&mut client, table, 1, 600);
+        run(&mut client, &format!("SPLIT FRAGMENT {table}_0"));
+    }
+    cluster
+}
+
+/// Waits until all replicas are rebuilt and agree.
+fn wait_until_whole(cluster: &Cluster) -> TestResult {
+    cluster.eventually("all replicas serve", |client| Ok(client.query(NOT_SERVING)?.scalar() == Some("0")))?;
+    Ok(cluster.eventually("all replicas agree", |client| {
+        Ok(client.query("VERIFY ALL")?.rows.iter().all(|row| row[3].as_deref() == Some("summary")))
+    })?)
+}
+
+/// Reads every table through every running node. A read may fail for a while, but must never be wrong.
+fn expect_everywhere(cluster: &Cluster, count: &str, sum: &str) -> TestResult {
+    for id in (1..=cluster.size()).filter(|id| cluster.node(*id).is_running()) {
+        for (table, _) in TABLES {
+            cluster.eventually("a table can be read", |_| {
+                let reply = cluster.node(id).connect()?.query(&format!("SELECT count(*), sum(n) FROM {table}"))?;
+                assert_eq!(reply.rows, [[Some(count.to_owned()), Some(sum.to_owned())]], "{table} at node {id}");
+                Ok(true)
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Waits until a node rejects clients with a message that contains `words`.
+fn rejects_clients(cluster: &Cluster, id: usize, words: &str) -> TestResult {
+    let began = std::time::Instant::now();
+    loop {
+        match cluster.node(id).connect() {
+            Err(error) if error.to_string().contains(words) => break,
+            other => assert!(began.elapsed().as_secs() < 60, "node {id}: {:?}", other.map(drop)),
+        }
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    }
+    assert_eq!(cluster.node(id).get("/ready")?.0, 503);
+    Ok(())
+}
+
+#[test]
+fn replaced_disks_are_rebuilt_one_after_the_other() -> TestResult {
+    let mut cluster = cluster_with_tables();
+    // Node 1 founded the cluster, and has no address to join. In the end no original replica is left.
+    for id in [3, 1, 2] {
+        cluster.kill(id);
+        cluster.replace_disk(id, None)?;
+        cluster.restart(id)?;
+        expect_everywhere(&cluster, "600", "600")?;
+        wait_until_whole(&cluster)?;
+    }
+    let mut client = connect(&cluster);
+    for (table, _) in TABLES {
+        run(&mut client, &format!("MERGE FRAGMENTS {table}_0, {table}_3"));
+    }
+    expect_everywhere(&cluster, "600", "600")
+}
+
+#[test]
+fn a_restored_node_serves_no_old_rows() -> TestResult {
+    let mut cluster = cluster_with_tables();
+    cluster.stop(3)?;
+    let copy = cluster.copy_disk(3)?;
+    cluster.restart(3)?;
+    wait_until_whole(&cluster)?;
+    let mut client = connect(cluster.node(1));
+    for (table, _) in TABLES {
+        run(&mut client, &format!("UPDATE {table} SET n = 2"));
+        run(&mut client, &format!("DELETE FROM {table} WHERE id > 500"));
+    }
+    cluster.stop(3)?;
+    cluster.replace_disk(3, Some(&copy))?;
+    cluster.restart(3)?;
+    expect_everywhere(&cluster, "500", "1000")?;
+    wait_until_whole(&cluster)?;
+    cluster.kill(1);
+    expect_everywhere(&cluster, "500", "1000")
+}
+
+#[test]
+fn a_fragment_without_a_good_replica_fails_until_the_loss_is_accepted() -> TestResult {
+    let mut cluster = Cluster::start(3);
+    let mut client = connect(cluster.node(1));
+    run(&mut client, "CREATE TABLE single (id int PRIMARY KEY, n int) TABLESPACE node3");
+    let both = "sites = 'node2, node3', replication = 'all', on_replica_down = 'catch_up'";
+    run(&mut client, &format!("CREATE TABLE pair (id int PRIMARY KEY, n int) WITH ({both})"));
+    insert(&mut client, "single", 1, 10);
+    cluster.stop(3)?;
+    let copy = cluster.copy_disk(3)?;
+    cluster.restart(3)?;
+    wait_until_whole(&cluster)?;
+    let mut client = connect(cluster.node(1));
+    insert(&mut client, "single", 11, 20);
+    insert(&mut client, "pair", 1, 30);
+    // The replica of `pair` on node 2 misses one row, so that on node 3 is its last good one.
+    cluster.stop(2)?;
+    cluster.eventually("a write without node 2", |c| c.query("INSERT INTO pair VALUES (31, 1)").map(|_| true))?;
+    cluster.kill(3);
+    cluster.replace_disk(3, Some(&copy))?;
+    cluster.launch(2)?;
+    cluster.restart(3)?;
+
+    for id in 1..=3 {
+        cluster.eventually("a node serves", |_| cluster.node(id).connect().map(|_| true))?;
+        let mut client = connect(cluster.node(id));
+        for sql in [
+            "SELECT count(*) FROM single",
+            "SELECT n FROM single WHERE id = 15",
+            "SELECT * FROM single a JOIN single b USING (id)",
+            "INSERT INTO single VALUES (15, 1)",
+            "UPDATE single SET n = 2 WHERE id = 1",
+            "MOVE FRAGMENT single TO node2",
+        ] {
+            let (state, message) = refused(&mut client, sql);
+            assert_eq!((state.as_str(), message.contains("fragment \"single\"")), ("XX001", true), "{sql}: {message}");
+        }
+        assert_eq!(refused(&mut client, "SELECT count(*) FROM pair").0, "XX001");
+    }
+    let mut client = connect(cluster.node(2));
+    let lost = "SELECT table_name FROM atoll.replicas WHERE state = 'lost' ORDER BY 1";
+    assert_eq!(rows(&mut client, lost), ["pair", "single"]);
+    run(&mut client, "ACCEPT DATA LOSS ON SITE node3");
+    assert_eq!(client.notices().len(), 2, "{:?}", client.notices());
+    assert_eq!(rows(&mut client, "SELECT count(*) FROM single"), ["10"], "the restored rows");
+    assert_eq!(rows(&mut client, "SELECT count(*) FROM pair"), ["30"], "the rows of the fullest replica");
+    insert(&mut client, "single", 11, 20);
+    wait_until_whole(&cluster)
+}
+
+#[test]
+fn a_stale_node_does_not_vote_while_the_node_with_its_commits_is_down() -> TestResult {
+    let mut cluster = cluster_with_tables();
+    cluster.stop(3)?;
+    let copy = cluster.copy_disk(3)?;
+    cluster.restart(3)?;
+    wait_until_whole(&cluster)?;
+    cluster.stop(2)?;
+    cluster.eventually("a write without node 2", |c| c.query("UPDATE by_quorum SET n = 2").map(|_| true))?;
+    cluster.kill(1);
+    cluster.kill(3);
+    cluster.replace_disk(3, Some(&copy))?;
+    cluster.launch(2)?;
+    cluster.launch(3)?;
+    for id in [2, 3] {
+        rejects_clients(&cluster, id, "the data directory of node 3 is empty or older")?;
+    }
+    cluster.restart(1)?;
+    wait_until_whole(&cluster)?;
+    for id in 1..=3 {
+        assert_eq!(rows(&mut connect(cluster.node(id)), "SELECT sum(n) FROM by_quorum"), ["1200"]);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_stale_majority_stops_when_a_node_that_knows_returns() -> TestResult {
+    let mut cluster = Cluster::start(3);
+    let mut client = connect(&cluster);
+    create(&mut client, "t", "replicas = 3, replication = 'quorum'");
+    insert(&mut client, "t", 1, 10);
+    cluster.stop(3)?;
+    cluster.stop(2)?;
+    let copy = cluster.copy_disk(3)?;
+    cluster.restart(3)?;
+    cluster.eventually("a write without node 2", |c| c.query("UPDATE t SET n = 2").map(|_| true))?;
+    cluster.stop(3)?;
+    cluster.stop(1)?;
+    cluster.replace_disk(3, Some(&copy))?;
+
+    // No running node can know that node 3 has gone back.
+    cluster.launch(2)?;
+    cluster.restart(3)?;
+    cluster.eventually("a write without node 1", |c| c.query("UPDATE t SET n = 3").map(|_| true))?;
+    cluster.launch(1)?;
+    for id in 1..=3 {
+        rejects_clients(&cluster, id, "node 3 has run with an outdated data directory")?;
+    }
+    assert!(!cluster.node(1).said().contains("runs transactions"), "{}", cluster.node(1).said());
+
+    // The operator keeps the history of nodes 2 and 3.
+    (1..=3).try_for_each(|id| cluster.stop(id))?;
+    cluster.replace_disk(1, None)?;
+    (2..=3).try_for_each(|id| cluster.launch(id))?;
+    cluster.says(2, &["runs transactions"])?;
+    cluster.restart(1)?;
+    wait_until_whole(&cluster)?;
+    becomes(&mut connect(cluster.node(1)), "SELECT sum(n) FROM t", &["30"]);
+    Ok(())
+}
+
+#[test]
+fn a_founder_that_was_not_called_in_time_stops_serving() -> TestResult {
+    let mut cluster = Cluster::start(3);
+    (1..=3).try_for_each(|id| cluster.stop(id))?;
+    cluster.replace_disk(1, None)?;
+    cluster.restart(1)?;
+    cluster.says(1, &["founded a cluster"])?;
+    cluster.set(2, vec![("ATOLL_JOIN", cluster.node(3).peers_address().to_string())]);
+    cluster.launch(2)?;
+    rejects_clients(&cluster, 1, "another cluster has a node 1")
+}
+
+#[test]
+fn a_whole_cluster_is_restored_from_copies_of_one_moment() -> TestResult {
+    let mut cluster = cluster_with_tables();
+    (1..=3).try_for_each(|id| cluster.stop(id))?;
+    let copies = (1..=3).map(|id| cluster.copy_disk(id)).collect::<Result<Vec<_>, _>>()?;
+    (1..=3).try_for_each(|id| cluster.launch(id))?;
+    cluster.eventually("a write", |client| client.query("DELETE FROM by_quorum").map(|_| true))?;
+    (1..=3).for_each(|id| cluster.kill(id));
+
+    cluster.replace_disk(3, Some(&copies[1]))?;
+    cluster.launch(3)?;
+    assert!(!cluster.ended(3)?);
+    cluster.says(3, &["the data directory belongs to node 2"])?;
+
+    (1..=3).try_for_each(|id| cluster.replace_disk(id, Some(&copies[id - 1])))?;
+    (1..=3).try_for_each(|id| cluster.launch(id))?;
+    expect_everywhere(&cluster, "600", "600")?;
+    wait_until_whole(&cluster)
+}

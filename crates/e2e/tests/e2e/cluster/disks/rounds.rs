@@ -1,0 +1,98 @@
+//! Seeded rounds in which disks are lost or restored and fragments are split, while clients write and read.
+//!
+//! `ATOLL_DISK_ROUNDS` sets the number of rounds, and `ATOLL_CLUSTER_SEED` repeats the choices.
+
+use super::{TABLES, TestResult, create, wait_until_whole};
+use atoll_e2e::asking::connect;
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::rng::Rng;
+use atoll_e2e::server::Server;
+use atoll_e2e::wire::Client;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+fn setting(name: &str) -> Option<u64> {
+    std::env::var(name).ok()?.parse().ok()
+}
+
+/// Inserts rows through random nodes, and checks each read against the inserts that were acknowledged before it.
+/// Returns the acknowledged keys.
+fn write_and_read(table: &str, nodes: &[SocketAddr], seed: u64, stop: &AtomicBool) -> Result<BTreeSet<u32>, String> {
+    let (mut rng, mut acknowledged, mut id) = (Rng::new(seed), BTreeSet::new(), 0);
+    while !stop.load(Ordering::Relaxed) {
+        std::thread::sleep(Duration::from_millis(50));
+        let node = *rng.pick(nodes);
+        let Ok(mut client) = Client::connect(node, "atoll", "atoll") else { continue };
+        id += 1;
+        if client.query(&format!("INSERT INTO {table} VALUES ({id}, 1)")).is_ok() {
+            acknowledged.insert(id);
+        }
+        if let Ok(missing) = missing(&mut client, table, &acknowledged)
+            && !missing.is_empty()
+        {
+            return Err(format!("{table} at {node} lacks {missing:?}"));
+        }
+    }
+    Ok(acknowledged)
+}
+
+fn missing(client: &mut Client, table: &str, expected: &BTreeSet<u32>) -> Result<Vec<u32>, atoll_e2e::wire::Error> {
+    let reply = client.query(&format!("SELECT id FROM {table}"))?;
+    let found: BTreeSet<u32> = reply.rows.iter().filter_map(|row| row[0].as_ref()?.parse().ok()).collect();
+    Ok(expected.difference(&found).copied().collect())
+}
+
+fn play(cluster: &mut Cluster, rng: &mut Rng) -> TestResult {
+    let mut copies = [None, None, None];
+    for round in 0..setting("ATOLL_DISK_ROUNDS").unwrap_or(4) {
+        let id = 1 + rng.below(3);
+        if copies[id - 1].is_none() || rng.chance(30) {
+            cluster.kill(id);
+            copies[id - 1] = Some(cluster.copy_disk(id)?);
+            cluster.restart(id)?;
+            wait_until_whole(cluster)?;
+        }
+        if round % 2 == 1 {
+            for (table, _) in TABLES {
+                let split = format!("SPLIT FRAGMENT {table}_{}", round / 2 % 3);
+                cluster.eventually(&split, |client| client.query(&split).map(|_| true))?;
+            }
+        }
+        let copy = copies[id - 1].as_ref().filter(|_| rng.chance(50));
+        println!("round {round}: node {id} gets {} disk", if copy.is_some() { "a restored" } else { "an empty" });
+        cluster.kill(id);
+        cluster.replace_disk(id, copy)?;
+        std::thread::sleep(Duration::from_millis(rng.below(2000) as u64));
+        cluster.restart(id)?;
+        wait_until_whole(cluster)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn no_acknowledged_row_is_lost_or_missed() -> TestResult {
+    let seed = setting("ATOLL_CLUSTER_SEED").unwrap_or_else(Rng::fresh_seed);
+    println!("ATOLL_CLUSTER_SEED={seed}");
+    let mut cluster = Cluster::start(3);
+    TABLES.iter().for_each(|(table, options)| create(&mut connect(&cluster), table, options));
+    let nodes: Vec<SocketAddr> = (1..=3).map(|id| cluster.node(id).address()).collect();
+    let (nodes, stop) = (&nodes, &AtomicBool::new(false));
+    let (played, written) = std::thread::scope(|scope| {
+        let clients = TABLES.map(|(table, _)| scope.spawn(move || write_and_read(table, nodes, seed, stop)));
+        let played = play(&mut cluster, &mut Rng::new(seed));
+        stop.store(true, Ordering::Relaxed);
+        (played, clients.map(|client| client.join().expect("a client does not panic")))
+    });
+    played?;
+    for ((table, _), acknowledged) in TABLES.iter().zip(written) {
+        let acknowledged = acknowledged.map_err(|error| format!("{error}\n{}", cluster.logs()))?;
+        println!("{table}: {} rows acknowledged", acknowledged.len());
+        assert!(!acknowledged.is_empty(), "{table}");
+        for id in 1..=3 {
+            assert_eq!(missing(&mut connect(cluster.node(id)), table, &acknowledged)?, [0; 0], "{table} at node {id}");
+        }
+    }
+    Ok(())
+}
