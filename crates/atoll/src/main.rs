@@ -11,6 +11,7 @@ mod clock;
 mod cluster;
 mod config;
 mod demo;
+mod directory;
 mod free_port;
 mod gauges;
 mod load;

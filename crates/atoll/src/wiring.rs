@@ -92,8 +92,8 @@ impl RunningServer {
     }
 }
 
-/// Opens sites: over this process's store, or over a network.
-struct Sites(Arc<EmbeddedEngine>, Arc<Replicator>);
+/// Opens sites: over this process's store, or over a network. The number is the identity of the data directory.
+struct Sites(Arc<EmbeddedEngine>, Arc<Replicator>, u64);
 
 impl Environment for Sites {
     fn open(&self, site: &SiteDefinition, _run: u32) -> atoll_model::Result<Arc<dyn Site>> {
@@ -102,6 +102,10 @@ impl Environment for Sites {
 
     fn examine(&self, site: &SiteDefinition) -> atoll_model::Result<()> {
         atoll_adapters::site::examine(site)
+    }
+
+    fn directory_id(&self) -> Option<u64> {
+        Some(self.2)
     }
 
     fn replicator(&self) -> Option<Arc<Replicator>> {
@@ -171,7 +175,9 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
         }
         None => {
             let embedded = EmbeddedEngine::new(store.clone(), LOCAL, config.cache.columns.0)?;
-            let node = Node::open(Box::new(Sites(embedded.clone(), Replicator::new(embedded, None)))).await?;
+            let directory = crate::directory::identity(&config.data);
+            let sites = Sites(embedded.clone(), Replicator::new(embedded, None), directory);
+            let node = Node::open(Box::new(sites)).await?;
             let database = atoll_front::always(Arc::new(sql_engine(node.clone(), workspace(config)?, config)));
             let first = first_password(config)?;
             let process = Arc::new(Alone { node: node.clone(), clock: Clock::new(store.clone()) });

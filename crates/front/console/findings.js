@@ -61,4 +61,14 @@ function* ofTransactions({ doubts }) {
   }
 }
 
+/** Not a fault, so it is shown below the findings: tables with a fragment whose only replica is on a node of a cluster. */
+export function unreplicated(sites, copies) {
+  const atNodes = new Set(sites.filter((site) => site.engine === 'embedded' && site.node).map((site) => site.name));
+  const counts = new Map();
+  for (const { fragment_id } of copies) counts.set(fragment_id, (counts.get(fragment_id) ?? 0) + 1);
+  const tables = [...new Set(copies.filter((copy) => counts.get(copy.fragment_id) === 1 && atNodes.has(copy.site)).map((copy) => copy.table_name))];
+  const words = `${tables.sort().join(', ')}. Their rows are lost if a node loses its disk. Create tables WITH (replicas = 3, replication = 'quorum') to replicate them.`;
+  return tables.length ? { level: 'quiet', title: `${counted(tables.length, 'table is', 'tables are')} not replicated`, words } : null;
+}
+
 export const findings = (state) => [...ofSites(state), ...ofJobs(state), ...ofTransactions(state)].sort((a, b) => a.level.localeCompare(b.level));

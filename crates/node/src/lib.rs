@@ -23,6 +23,7 @@ mod leaderless;
 pub mod membership;
 mod node;
 mod others;
+mod ownership;
 mod persist;
 mod purge;
 mod rows;

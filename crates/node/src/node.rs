@@ -27,8 +27,8 @@ use atoll_model::{
 };
 use atoll_ports::advisory::AdvisoryLock;
 use atoll_ports::cluster::{
-    Cluster, EndedTransaction, InDoubt, MoveInfo, MoveOrder, NodeInfo, RebalanceOrder, Transaction, TransactionAt,
-    TransactionInfo,
+    Cluster, DataDirectory, EndedTransaction, InDoubt, MoveInfo, MoveOrder, NodeInfo, RebalanceOrder, Transaction,
+    TransactionAt, TransactionInfo,
 };
 use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::leaderless::{CopyInfo, LostUpdate};
@@ -135,6 +135,7 @@ impl Node {
         };
         let me = past.me;
         sites.begin(me.run);
+        let is_relocated = sites.start_ownership(past.cluster, &home).await?;
         let (lead, term) = match (links, follows) {
             (Some(links), None) => {
                 let (lead, term) = Lead::begin(links, me);
@@ -176,6 +177,7 @@ impl Node {
             island,
             this: this.clone(),
         });
+        node.sites.ownership.follow(&node.this, &node.definitions.load().catalog);
         node.drive_groups(&node.definitions.load().catalog);
         node.replicate(&node.definitions.load().catalog);
         node.fit_admission(&node.definitions.load());
@@ -188,6 +190,9 @@ impl Node {
         }
         splits::start(&node);
         tokio::spawn(island::keep_share(node.this.clone()));
+        if is_relocated {
+            node.sites.ownership.await_takeover().await;
+        }
         entered.stays();
         Ok(node)
     }
@@ -198,6 +203,7 @@ impl Node {
     /// Those of writing.
     pub async fn close(&self) -> Result<()> {
         self.stop_groups();
+        self.sites.ownership.release().await;
         self.coordinator.close().await?;
         if self.leads() {
             self.sequences.give_back(self).await?;
@@ -251,6 +257,7 @@ impl Node {
                 tracing::error!(site = site.name, %error, "an altered site could not be opened; it is reached as before");
             }
         }
+        self.sites.ownership.follow(&self.this, &definitions.catalog);
         self.drive_groups(&definitions.catalog);
         self.fit_admission(&definitions);
         let sites = definitions.sites.values();
@@ -461,6 +468,10 @@ impl Cluster for Node {
 
     fn term(&self) -> u64 {
         self.term.as_ref().map_or(0, |term| term.links().epoch())
+    }
+
+    fn data_directory(&self) -> Option<DataDirectory> {
+        self.sites.ownership.directory()
     }
 
     async fn take_advisory(&self, lock: AdvisoryLock) -> Result<bool> {

@@ -2,11 +2,12 @@
 
 use crate::groups::GroupSite;
 use crate::island::Remains;
+use crate::ownership::Ownership;
 use crate::term::Links;
 use crate::written::Written;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, NewFragmentation, NewTable, NodeId, Result, Site as Definition,
-    SiteEngine, SiteId,
+    Catalog, CatalogCommand, ClusterId, Error, ErrorKind, NewFragmentation, NewTable, NodeId, Result,
+    Site as Definition, SiteEngine, SiteId,
 };
 use atoll_ports::cluster::NodeInfo;
 use atoll_ports::site::{Lost, ParticipantId, Site};
@@ -34,6 +35,12 @@ pub trait Environment: Send + Sync {
     /// `InvalidParameterValue`: what it names is not there.
     fn examine(&self, _site: &Definition) -> Result<()> {
         Ok(())
+    }
+
+    /// The identity of the data directory, which differs between its copies. Without one, database sites are used
+    /// without checking their ownership.
+    fn directory_id(&self) -> Option<u64> {
+        None
     }
 
     /// Where the node's own values are, if that is none of the sites: in a cluster, all nodes have them.
@@ -81,11 +88,18 @@ pub(crate) struct Sites {
     open: RwLock<HashMap<SiteId, OpenSite>>,
     /// Those among them that are replica groups which this node drives.
     groups: RwLock<BTreeMap<SiteId, Arc<GroupSite>>>,
+    pub(crate) ownership: Ownership,
 }
 
 impl Sites {
     pub(crate) fn new(around: Box<dyn Environment>) -> Self {
-        Sites { around, run: AtomicU32::new(0), open: RwLock::default(), groups: RwLock::default() }
+        Sites {
+            around,
+            run: AtomicU32::new(0),
+            open: RwLock::default(),
+            groups: RwLock::default(),
+            ownership: Ownership::default(),
+        }
     }
 
     /// This run has this number, in all that is asked of other nodes' sites.
@@ -99,7 +113,17 @@ impl Sites {
         if definition.engine == SiteEngine::Quorum && leads() {
             return Ok(self.groups.write().entry(definition.id).or_insert_with(|| GroupSite::new(definition)).clone());
         }
+        Ok(self.ownership.guarded(definition, self.open_unguarded(definition)?))
+    }
+
+    fn open_unguarded(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
         self.around.open(definition, self.run.load(Ordering::Relaxed))
+    }
+
+    /// Calls [`Ownership::start`] if the environment has a data directory.
+    pub(crate) async fn start_ownership(&self, cluster: ClusterId, home: &Arc<dyn Site>) -> Result<bool> {
+        let Some(directory) = self.around.directory_id() else { return Ok(false) };
+        self.ownership.start(directory, cluster, home.clone(), self.links(), self.nodes().len()).await
     }
 
     /// Where the node's own values are: at this site, unless the environment has a better place.
@@ -228,6 +252,7 @@ impl Sites {
     }
 
     fn replace(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
+        self.ownership.register(definition, || self.open_unguarded(definition))?;
         let site = self.open_by(definition)?;
         let definition = Arc::new(definition.clone());
         let written = Arc::new(Written::at(&definition.name));

@@ -22,6 +22,15 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Tells a data directory from its copies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DataDirectory {
+    /// Differs between directories that are in use at the same time. Changes when the machine restarts.
+    pub id: u64,
+    /// When a standalone server last started with a changed `id`, in microseconds since 1970.
+    pub relocated_at: Option<i64>,
+}
+
 /// The node, as the query layer sees it.
 #[async_trait]
 pub trait Cluster: Send + Sync {
@@ -160,6 +169,11 @@ pub trait Cluster: Send + Sync {
     /// The term of the nodes that run transactions; 0 for a process by itself. Sessions' advisory locks end with it.
     fn term(&self) -> u64 {
         0
+    }
+
+    /// The identity of this server's data directory, if it is known.
+    fn data_directory(&self) -> Option<DataDirectory> {
+        None
     }
 
     /// Takes an advisory lock for a session of this node, if no other session has one that does not go with it.

@@ -268,6 +268,8 @@ pub struct Notice {
     pub sqlstate: &'static str,
     /// The text.
     pub message: String,
+    /// Advice on what to do.
+    pub hint: Option<&'static str>,
 }
 
 /// One parsed statement; its syntax tree is the engine's own.

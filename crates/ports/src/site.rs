@@ -228,6 +228,34 @@ pub trait Site: Send + Sync + fmt::Debug {
     async fn refuse(&self, _lost: Lost) -> Result<()> {
         Ok(())
     }
+
+    /// Reads the ownership mark called `name`: a short text that a database stores next to Atoll's tables.
+    ///
+    /// # Errors
+    /// `SiteUnavailable`.
+    async fn read_mark(&self, _name: &str) -> Result<StoredMark> {
+        Ok(StoredMark::Inaccessible)
+    }
+
+    /// Atomically and durably replaces the mark `old` (`None`: no mark) with `new`. Returns false if the site holds
+    /// a different mark.
+    ///
+    /// # Errors
+    /// `InsufficientPrivilege`; `SiteUnavailable`, after which the mark may have been replaced.
+    async fn swap_mark(&self, _name: &str, _old: Option<&str>, _new: &str) -> Result<bool> {
+        Err(Error::unsupported("ownership marks are not supported by this site engine"))
+    }
+}
+
+/// The result of [`Site::read_mark`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum StoredMark {
+    /// The site holds this mark.
+    Present(String),
+    /// The site holds no mark of that name.
+    Absent,
+    /// The server is read-only, the role may not read marks, or the engine has none.
+    Inaccessible,
 }
 
 /// Nodes' runs that are over.

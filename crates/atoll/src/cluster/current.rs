@@ -11,8 +11,8 @@ use atoll_model::{Catalog, FragmentId, RelationId, Result, SiteId, Table};
 use atoll_node::Node;
 use atoll_ports::advisory::AdvisoryLock;
 use atoll_ports::cluster::{
-    Cluster, EndedTransaction, InDoubt, MoveInfo, MoveOrder, NodeInfo, RebalanceOrder, Transaction, TransactionAt,
-    TransactionInfo,
+    Cluster, DataDirectory, EndedTransaction, InDoubt, MoveInfo, MoveOrder, NodeInfo, RebalanceOrder, Transaction,
+    TransactionAt, TransactionInfo,
 };
 use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::leaderless::{CopyInfo, LostUpdate};
@@ -147,6 +147,10 @@ impl Cluster for Current {
 
     fn term(&self) -> u64 {
         self.0.load().term()
+    }
+
+    fn data_directory(&self) -> Option<DataDirectory> {
+        self.0.load().data_directory()
     }
 
     async fn take_advisory(&self, lock: AdvisoryLock) -> Result<bool> {

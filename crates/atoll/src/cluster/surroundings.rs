@@ -69,6 +69,10 @@ impl Environment for Surroundings {
         atoll_adapters::site::examine(site)
     }
 
+    fn directory_id(&self) -> Option<u64> {
+        Some(crate::directory::identity(&self.links.here.config.data))
+    }
+
     fn home(&self) -> Option<Arc<dyn Site>> {
         Some(self.links.here.consensus.home(self.links.epoch, self.links.writer))
     }

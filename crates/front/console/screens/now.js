@@ -1,7 +1,7 @@
 // Is everything all right, and if not, what do I do?
 
 import { html, useState } from '../vendor/preact.js';
-import { findings } from '../findings.js';
+import { findings, unreplicated } from '../findings.js';
 import { Action, Panel, counted } from '../parts.js';
 import { COPIES, MEMBERS, MOVES, NODES, SITES } from '../placement.js';
 import { Line } from '../plot.js';
@@ -43,8 +43,10 @@ export default function Now() {
     const words = `${counted(sites.length, 'site')}, none of them known to be down. No copy is behind, no consumer stuck, no transaction in doubt.`;
     return html`<${Finding} level="good" title="Everything is all right" words=${words} />`;
   };
+  const single = unreplicated(often[1].data ?? [], often[2].data ?? []);
   const plots = [['Statements', 'a second', 'statements'], ['95 % take at most', 'ms', 'p95_ms'], ['Errors', 'a second', 'failed'], ['Events wait', 's', 'lag_seconds']];
   return html`
     <${Panel} title="Findings" queries=${[...often, ...rarely.map((query) => ({ data: [], ...query }))]}>${show}<//>
+    ${single && html`<section><${Finding} ...${single} /></section>`}
     <${History} title="At this node" plots=${plots} />`;
 }

@@ -276,6 +276,10 @@ pub(super) fn notice(out: &mut Vec<u8>, notice: &Notice) {
             o.push(tag);
             text(o, value);
         }
+        if let Some(hint) = notice.hint {
+            o.push(b'H');
+            text(o, hint);
+        }
         o.push(0);
     });
 }

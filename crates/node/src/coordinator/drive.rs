@@ -246,6 +246,7 @@ impl Drive {
 
     fn prepare(&mut self, p: ParticipantId) {
         let Some(branch) = self.branch(p) else { return };
+        self.coordinator.sites.ownership.require_mark(p);
         let name = name(self.machine.gid(p));
         let vote = async move {
             let name = match name {

@@ -226,7 +226,10 @@ impl Coordinator {
             return None;
         }
         let is_active = self.active.lock().contains_key(&gid.transaction);
-        Some(self.recovery.lock().verdict(&gid, |_| is_active))
+        let verdict = self.recovery.lock().verdict(&gid, |_| is_active);
+        // In an outdated log, a missing decision does not mean that the transaction was aborted.
+        let is_unknown = verdict == Verdict::Abort && self.sites.ownership.is_unresolved(gid.participant);
+        Some(if is_unknown { Verdict::Leave } else { verdict })
     }
 
     /// Ends the branches of a transaction by hand.

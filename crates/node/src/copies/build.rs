@@ -5,7 +5,7 @@
 
 use super::chunk::{self, Outcome, Target};
 use super::course::{self, Course, Pace, Pass};
-use super::{Copy, Standing, patience};
+use super::{Copy, Standing, patience, recreate};
 use crate::coordinator;
 use crate::definitions::Definitions;
 use crate::node::Node;
@@ -142,7 +142,12 @@ async fn step(node: &Arc<Node>, copy: Copy, pace: &mut Pace) -> Result<Step> {
                 keep(node, member.target, Course { pass: Pass::Done, rows, written: rows, ..course }).await?;
                 return Ok(Step::On);
             }
-            let outcome = chunk::run(node, member.target, &course, *pace).await?;
+            let outcome = match chunk::run(node, member.target, &course, *pace).await {
+                Err(error) if recreate::suggests_outdated_table(&error) => {
+                    return restart_with_new_table(node, member, error).await;
+                }
+                outcome => outcome?,
+            };
             return match outcome {
                 Outcome::Done(progress) => {
                     pace.went(began.elapsed());
@@ -166,6 +171,23 @@ async fn step(node: &Arc<Node>, copy: Copy, pace: &mut Pace) -> Result<Step> {
         }
     }
     switch(node, &members).await?;
+    Ok(Step::On)
+}
+
+/// Replaces a replica's missing or outdated table and starts its catch-up over. Returns `error` if the table is not
+/// the cause.
+async fn restart_with_new_table(node: &Arc<Node>, member: &Member, error: Error) -> Result<Step> {
+    let Target { fragment, site, .. } = member.target;
+    if !recreate::needs_new_table(node, member.target).await? {
+        return Err(error);
+    }
+    // The checkpoint goes first, and durably: it must never claim rows that the table lacks.
+    let branch = node.home_branch().await?;
+    persist::remove(&*branch, &persist::course(site, fragment))?;
+    persist::require_durable(&*branch)?;
+    branch.commit().await?;
+    node.copies.standing.lock().remove(&(fragment, site));
+    recreate::replace_table(node, member.target).await?;
     Ok(Step::On)
 }
 

@@ -47,7 +47,7 @@ pub(super) enum Outcome {
 /// Goes one chunk further.
 pub(super) async fn run(node: &Arc<Node>, target: Target, course: &Course, pace: Pace) -> Result<Outcome> {
     let txn = node.begin_own(patience());
-    let outcome = within(&txn, target, course, pace).await;
+    let outcome = within(node, &txn, target, course, pace).await;
     match outcome {
         Ok(Outcome::Done(progress)) => {
             txn.commit().await?;
@@ -60,7 +60,7 @@ pub(super) async fn run(node: &Arc<Node>, target: Target, course: &Course, pace:
     }
 }
 
-async fn within(txn: &Arc<Txn>, target: Target, course: &Course, pace: Pace) -> Result<Outcome> {
+async fn within(node: &Node, txn: &Arc<Txn>, target: Target, course: &Course, pace: Pace) -> Result<Outcome> {
     let Some(table) = txn.catalog().tables.get(&target.table).cloned() else { return Ok(Outcome::Gone) };
     txn.lock_table(&table, TableLock::Write).await?;
     let Some(at) = table.fragment_position(target.fragment) else { return Ok(Outcome::Gone) };
@@ -93,6 +93,8 @@ async fn within(txn: &Arc<Txn>, target: Target, course: &Course, pace: Pace) -> 
     {
         return Ok(Outcome::Differs(difference(&table, at, key, change)));
     }
+    // A source that was restored since its last check must not overwrite newer rows.
+    node.sites.ownership.verify(source.site).await?;
     let written = changes.len() as u64;
     let changes = changes.into_iter().map(|(_, change)| change).collect();
     txn.apply_image(&copy, &*there, building.stale, changes).await?;

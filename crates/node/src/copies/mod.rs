@@ -16,6 +16,7 @@ mod chunk;
 mod compare;
 mod course;
 mod orders;
+mod recreate;
 
 pub(crate) use aside::set_aside;
 pub(crate) use balance::{alone, rebalance};
@@ -24,6 +25,7 @@ pub(crate) use chunk::run_of;
 pub(crate) use compare::{Image, Key, change, images, same};
 pub(crate) use course::Pace;
 pub(crate) use orders::{cancel_move, held_up, move_fragment, moves};
+pub(crate) use recreate::create_missing_tables;
 
 use crate::node::Node;
 use atoll_model::{Error, FragmentId, SiteId};

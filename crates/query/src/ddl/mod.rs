@@ -93,12 +93,12 @@ impl Bound {
 
     /// A NOTICE.
     pub(crate) fn notice(&mut self, sqlstate: &'static str, message: String) {
-        self.notices.push(Notice { severity: "NOTICE", sqlstate, message });
+        self.notices.push(Notice { severity: "NOTICE", sqlstate, message, hint: None });
     }
 
     /// A WARNING.
     pub(crate) fn warning(&mut self, sqlstate: &'static str, message: String) {
-        self.notices.push(Notice { severity: "WARNING", sqlstate, message });
+        self.notices.push(Notice { severity: "WARNING", sqlstate, message, hint: None });
     }
 
     /// One command more.

@@ -30,6 +30,9 @@ const MOST: usize = 1000;
 /// Removes them.
 pub(super) async fn sweep(engine: Arc<Shared>) {
     let swept = async {
+        if !may_sweep(&engine).await? {
+            return Ok(());
+        }
         let mut behind = String::new();
         while let Some(last) = sweep_rows(&engine, &behind).await? {
             behind = last;
@@ -39,6 +42,15 @@ pub(super) async fn sweep(engine: Arc<Shared>) {
     if let Err(error) = swept.await {
         tracing::warn!(%error, "blobs that nobody refers to stay for now");
     }
+}
+
+/// False if a server on a copy of the data directory may be using the same object store.
+async fn may_sweep(engine: &Arc<Shared>) -> Result<bool> {
+    let catalog = engine.cluster.catalog();
+    let site = catalog.object_store().filter(|_| catalog.table(BLOBS).is_some());
+    let (Some(site), Some(directory)) = (site, engine.cluster.data_directory()) else { return Ok(true) };
+    let store = engine.objects(Objects::At(Some(site)))?;
+    super::blob_presence::may_sweep(&*store, directory, clock::now()).await
 }
 
 fn session(engine: &Arc<Shared>, blobs: RelationId) -> Result<Box<SqlSession>> {

@@ -4,6 +4,7 @@
 //! into each other's way.
 
 mod batch;
+mod blob_presence;
 pub(crate) mod blobs;
 mod consumer;
 pub(crate) mod offsets;

@@ -243,6 +243,7 @@ impl Database for SqlEngine {
                     severity: "WARNING",
                     sqlstate: error.kind().sqlstate(),
                     message: format!("{}: the session is in UTC", error.message()),
+                    hint: None,
                 }),
                 done => done?,
             }

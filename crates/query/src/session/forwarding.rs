@@ -116,7 +116,7 @@ impl Watched {
             );
         }
         *self.here.notice.lock() =
-            Some(Notice { severity: "NOTICE", sqlstate: ErrorKind::NotOwner.sqlstate(), message });
+            Some(Notice { severity: "NOTICE", sqlstate: ErrorKind::NotOwner.sqlstate(), message, hint: None });
         Ok(())
     }
 

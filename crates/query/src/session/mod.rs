@@ -45,6 +45,7 @@ pub(crate) mod sql;
 mod tallies;
 mod tally;
 mod transaction;
+mod unreplicated;
 mod utility;
 mod verify;
 mod wildcards;
@@ -218,7 +219,7 @@ impl SqlSession {
     }
 
     fn notice(&mut self, severity: &'static str, sqlstate: &'static str, message: impl Into<String>) {
-        self.notices.push(Notice { severity, sqlstate, message: message.into() });
+        self.notices.push(Notice { severity, sqlstate, message: message.into(), hint: None });
     }
 
     /// Commits what is open. False: it had failed and was rolled back.

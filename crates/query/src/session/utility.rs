@@ -97,6 +97,10 @@ impl SqlSession {
                         self.check_again(&commands, &checked, &who)?;
                     }
                     self.engine.outside.prepare(&txn.catalog(), &command).await?;
+                    // ALTER TABLE creates tables too, when it rewrites one.
+                    if definition.tag == "CREATE TABLE" {
+                        self.notice_unreplicated(&txn.catalog(), &command);
+                    }
                 }
                 Step::Check { of, sql, error } => {
                     let catalog = txn.catalog();
@@ -160,6 +164,7 @@ impl SqlSession {
             if let Step::Apply(command) = step {
                 apply(&cx.txn, command.clone(), &who.current_user).await?;
                 self.check_again(&definition.steps, &catalog, &who)?;
+                self.notice_unreplicated(&cx.txn.catalog(), command);
             }
         }
         if create.no_data {

@@ -9,6 +9,7 @@
 //! | `layout`, `define`, `types`, `adopt`, `survey` | tables: their names, DDL, types; those that were there before |
 //! | `scan`, `lock`, `write`, `clash` | reading, locking, writing, and which value came twice |
 //! | `member` | whether the server, or a table of it, can serve a replica group |
+//! | `marks` | ownership marks |
 //! | `digest` | digests of copies |
 //! | `query`, `answer` | parts of queries as statements, and their answers |
 //! | `values` | values on the wire |
@@ -36,6 +37,7 @@ mod error;
 mod layout;
 mod link;
 mod lock;
+mod marks;
 mod member;
 mod options;
 mod query;

@@ -15,7 +15,7 @@ use super::options::MysqlOptions;
 use super::query::Statement;
 use super::system::System;
 use super::values::{Params, number, string};
-use super::{adopt, member, survey};
+use super::{adopt, marks, member, survey};
 use crate::site::clock::Clock;
 use crate::site::name::SiteName;
 use crate::site::owner::Owner;
@@ -26,7 +26,7 @@ use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Site as Definit
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
     Branch, BranchOptions, Capacity, Finished, FragmentStatistics, Lost, ParticipantId, PreparedBranch, PreparedName,
-    Replica, Site, SiteTable,
+    Replica, Site, SiteTable, StoredMark,
 };
 use mysql_async::Value as Wire;
 use parking_lot::{Mutex, RwLock};
@@ -405,6 +405,8 @@ impl Site for MysqlSite {
         let forgetting = format!("DELETE FROM {} WHERE fragment = {}", self.shared.system.parts, fragment.0);
         match link.execute(&forgetting).await {
             Err(e) if !matches!(e.kind(), ErrorKind::UndefinedTable | ErrorKind::InvalidCatalog) => return Err(e),
+            // The database was emptied while this process ran, and `ensure` does not look a second time.
+            Err(_) if self.shared.ready.initialized() => self.shared.system.ensure(&link).await?,
             _ => {}
         }
         self.shared.layouts.write().remove(&fragment);
@@ -478,6 +480,14 @@ impl Site for MysqlSite {
                 self.shared.finish_elsewhere(name, verb).await
             }
         }
+    }
+
+    async fn read_mark(&self, name: &str) -> Result<StoredMark> {
+        self.shared.control.in_time(marks::read(&self.shared, name)).await
+    }
+
+    async fn swap_mark(&self, name: &str, old: Option<&str>, new: &str) -> Result<bool> {
+        self.shared.control.in_time(marks::swap(&self.shared, name, old, new)).await
     }
 
     async fn check_member(&self) -> Result<()> {

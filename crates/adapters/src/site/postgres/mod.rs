@@ -8,6 +8,7 @@
 //! | `layout`, `define`, `types` | tables: their names, DDL, types |
 //! | `adopt`, `survey` | tables that were there before, and whether a table is what its definition says |
 //! | `member` | whether the server, or a table of it, can serve a replica group |
+//! | `marks` | ownership marks |
 //! | `digest` | digests of copies |
 //! | `scan`, `reads`, `predicate`, `lock`, `write`, `snapshot` | reading, locking, writing |
 //! | `own` | the row that a transaction has changed last, which it need not ask for |
@@ -27,6 +28,7 @@ mod digest;
 mod error;
 mod layout;
 mod lock;
+mod marks;
 mod member;
 mod numeric;
 mod options;

@@ -8,7 +8,7 @@ use super::layout::{Layout, quote, table_name};
 use super::options::PostgresOptions;
 use super::pool::{self, Pool};
 use super::query::Statement;
-use super::{member, reads, survey};
+use super::{marks, member, reads, survey};
 use crate::site::clock::Clock;
 use crate::site::name::SiteName;
 use crate::site::owner::Owner;
@@ -21,7 +21,7 @@ use atoll_model::{
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
     Branch, BranchOptions, Capacity, Finished, FragmentStatistics, Lost, ParticipantId, PreparedBranch, PreparedName,
-    Replica, Site, SiteTable,
+    Replica, Site, SiteTable, StoredMark,
 };
 use parking_lot::RwLock;
 use std::collections::HashMap;
@@ -289,6 +289,14 @@ impl Site for PostgresSite {
             Err(error) if error.kind() == ErrorKind::UndefinedObject => Ok(Finished::Missing),
             Err(error) => Err(error),
         }
+    }
+
+    async fn read_mark(&self, name: &str) -> Result<StoredMark> {
+        self.shared.control.in_time(marks::read(&self.shared, name)).await
+    }
+
+    async fn swap_mark(&self, name: &str, old: Option<&str>, new: &str) -> Result<bool> {
+        self.shared.control.in_time(marks::swap(&self.shared, name, old, new)).await
     }
 
     async fn check_member(&self) -> Result<()> {

@@ -300,7 +300,7 @@ impl Session for FakeSession {
             }
             "NOTICE" => {
                 let message = "watch out".to_string();
-                self.notices.push(Notice { severity: "WARNING", sqlstate: "01000", message });
+                self.notices.push(Notice { severity: "WARNING", sqlstate: "01000", message, hint: None });
                 done("DO", None)
             }
             s if s.starts_with("SET ") => {

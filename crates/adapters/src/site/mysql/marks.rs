@@ -1,0 +1,60 @@
+//! Ownership marks at a MySQL site: rows of `atoll_marks`, in the database where Atoll creates its tables.
+//!
+//! Invariant: a mark is written by a single statement, so a client that dies leaves no lock on it.
+
+use super::layout::{literal, quote};
+use super::site::Shared;
+use super::values::{number, string};
+use atoll_model::{ErrorKind, Result};
+use atoll_ports::site::StoredMark;
+
+/// Makes a statement fail quickly while a backup holds a global lock.
+const SHORT_WAITS: &str = "SET SESSION lock_wait_timeout = 1, SESSION innodb_lock_wait_timeout = 1";
+
+fn table(site: &Shared) -> String {
+    format!("{}.{}", quote(&site.options.schema), quote("atoll_marks"))
+}
+
+pub(super) async fn read(site: &Shared, name: &str) -> Result<StoredMark> {
+    let link = site.control(SHORT_WAITS).await?;
+    if link.text("SELECT @@global.read_only + 0").await?.first().is_some_and(|row| number(row, 0) != 0) {
+        return Ok(StoredMark::Inaccessible);
+    }
+    let sql = format!("SELECT mark FROM {} WHERE name = {}", table(site), literal(name));
+    match link.text(&sql).await {
+        Ok(rows) => Ok(rows.first().map_or(StoredMark::Absent, |row| StoredMark::Present(string(row, 0)))),
+        Err(e) if matches!(e.kind(), ErrorKind::UndefinedTable | ErrorKind::InvalidCatalog) => Ok(StoredMark::Absent),
+        Err(e) if e.kind() == ErrorKind::InsufficientPrivilege => Ok(StoredMark::Inaccessible),
+        Err(e) => Err(e),
+    }
+}
+
+pub(super) async fn swap(site: &Shared, name: &str, old: Option<&str>, new: &str) -> Result<bool> {
+    let link = site.control(SHORT_WAITS).await?;
+    let (table, name, new) = (table(site), literal(name), literal(new));
+    if let Some(old) = old {
+        // Not a prepared statement: the server may have no room for one.
+        link.execute(&format!("UPDATE {table} SET mark = {new} WHERE name = {name} AND mark = {}", literal(old)))
+            .await?;
+        return Ok(link.text("SELECT ROW_COUNT()").await?.first().is_some_and(|row| number(row, 0) == 1));
+    }
+    let database = format!("CREATE DATABASE IF NOT EXISTS {}", quote(&site.options.schema));
+    let marks = format!(
+        "CREATE TABLE IF NOT EXISTS {table} (name VARCHAR(64) PRIMARY KEY, mark VARCHAR(255) NOT NULL) \
+         ENGINE=InnoDB CHARACTER SET utf8mb4 COLLATE utf8mb4_bin COMMENT='Atoll: ownership marks'"
+    );
+    let mut denial = None;
+    for command in [database, marks] {
+        match link.execute(&command).await {
+            // A user who may not create them can use existing ones.
+            Err(e) if e.kind() == ErrorKind::InsufficientPrivilege => denial = Some(e),
+            outcome => outcome?,
+        }
+    }
+    match link.text(&format!("INSERT INTO {table} (name, mark) VALUES ({name}, {new})")).await {
+        Ok(_) => Ok(true),
+        Err(e) if e.kind() == ErrorKind::UniqueViolation => Ok(false),
+        Err(e) if e.kind() == ErrorKind::UndefinedTable => Err(denial.unwrap_or(e)),
+        Err(e) => Err(e),
+    }
+}

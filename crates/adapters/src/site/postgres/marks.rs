@@ -1,0 +1,92 @@
+//! Ownership marks at a PostgreSQL site: rows of `atoll_marks`, in the schema where Atoll creates its tables.
+//!
+//! Invariant: a mark is written by a single statement, so a client that dies leaves no lock on it.
+
+use super::connection::Link;
+use super::layout::quote;
+use super::site::Shared;
+use atoll_model::{Error, ErrorKind, Result};
+use atoll_ports::site::StoredMark;
+use tokio_postgres::types::Type;
+
+/// Returns whether the session is read-only, whether the schema exists, and whether the role may use the table (NULL
+/// if there is none). Asking first keeps errors out of the server's log.
+const INSPECT: &str = "SELECT current_setting('transaction_read_only')::bool, \
+     EXISTS (SELECT FROM pg_namespace WHERE nspname::text = $1), \
+     (SELECT has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT') \
+      FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+      WHERE n.nspname::text = $1 AND c.relname = 'atoll_marks')";
+
+/// A condition that is always true. It keeps the statement from waiting for a synchronous standby that is down.
+const COMMIT_LOCALLY: &str = "set_config('synchronous_commit', 'local', true) IS NOT NULL";
+
+struct Inspection {
+    is_read_only: bool,
+    has_schema: bool,
+    /// `None` if the table does not exist.
+    may_read: Option<bool>,
+}
+
+fn table(site: &Shared) -> String {
+    format!("{}.atoll_marks", quote(site.own_schema()))
+}
+
+fn unreadable(error: tokio_postgres::Error) -> Error {
+    Error::internal(format!("could not read an ownership mark: {error}"))
+}
+
+async fn inspect(site: &Shared, link: &Link) -> Result<Inspection> {
+    let schema = site.own_schema();
+    let rows = link.query(INSPECT, &[(&schema, Type::TEXT)]).await?;
+    let row = rows.first().ok_or_else(|| Error::internal("a query without FROM returned no row"))?;
+    Ok(Inspection {
+        is_read_only: row.try_get(0).map_err(unreadable)?,
+        has_schema: row.try_get(1).map_err(unreadable)?,
+        may_read: row.try_get(2).map_err(unreadable)?,
+    })
+}
+
+pub(super) async fn read(site: &Shared, name: &str) -> Result<StoredMark> {
+    let link = Link::free(&site.control).await?;
+    let found = inspect(site, &link).await?;
+    if found.is_read_only || found.may_read == Some(false) {
+        return Ok(StoredMark::Inaccessible);
+    }
+    if found.may_read.is_none() {
+        return Ok(StoredMark::Absent);
+    }
+    let sql = format!("SELECT mark FROM {} WHERE name = $1", table(site));
+    let rows = link.query(&sql, &[(&name, Type::TEXT)]).await?;
+    match rows.first() {
+        Some(row) => Ok(StoredMark::Present(row.try_get(0).map_err(unreadable)?)),
+        None => Ok(StoredMark::Absent),
+    }
+}
+
+pub(super) async fn swap(site: &Shared, name: &str, old: Option<&str>, new: &str) -> Result<bool> {
+    let link = Link::free(&site.control).await?;
+    let table = table(site);
+    if let Some(old) = old {
+        let sql = format!("UPDATE {table} SET mark = $2 WHERE name = $1 AND mark = $3 AND {COMMIT_LOCALLY}");
+        return Ok(link.change(&sql, &[(&name, Type::TEXT), (&new, Type::TEXT), (&old, Type::TEXT)]).await? == 1);
+    }
+    let found = inspect(site, &link).await?;
+    if !found.has_schema {
+        create(&link, &format!("CREATE SCHEMA IF NOT EXISTS {}", quote(site.own_schema()))).await?;
+    }
+    if found.may_read.is_none() {
+        create(&link, &format!("CREATE TABLE IF NOT EXISTS {table} (name text PRIMARY KEY, mark text NOT NULL)"))
+            .await?;
+    }
+    let sql = format!("INSERT INTO {table} (name, mark) SELECT $1, $2 WHERE {COMMIT_LOCALLY} ON CONFLICT DO NOTHING");
+    Ok(link.change(&sql, &[(&name, Type::TEXT), (&new, Type::TEXT)]).await? == 1)
+}
+
+async fn create(link: &Link, command: &str) -> Result<()> {
+    use ErrorKind::{DuplicateObject, DuplicateSchema, DuplicateTable, UniqueViolation};
+    match link.execute(&format!("SELECT {COMMIT_LOCALLY}; {command}")).await {
+        // Another session created it at the same time.
+        Err(e) if matches!(e.kind(), DuplicateObject | DuplicateSchema | DuplicateTable | UniqueViolation) => Ok(()),
+        outcome => outcome,
+    }
+}

@@ -1,0 +1,96 @@
+//! Recreates the table of a replica at a database that has lost it.
+//!
+//! Invariant: a table is created or replaced only for a replica that the catalog does not let serve, so an empty
+//! table is never read as the fragment's content. Adopted tables are never touched.
+
+use super::chunk::{Target, run_of};
+use super::patience;
+use crate::definitions::Definitions;
+use crate::node::Node;
+use crate::transaction::Txn;
+use atoll_model::{Error, ErrorKind, Result};
+use atoll_ports::cluster::{TableLock, Transaction as _};
+use atoll_ports::site::{Replica, Site};
+use std::sync::Arc;
+
+fn is_missing_table(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::UndefinedTable | ErrorKind::InvalidCatalog | ErrorKind::InvalidSchema)
+}
+
+/// True if the error can mean that a site's table is missing or has an older definition.
+pub(super) fn suggests_outdated_table(error: &Error) -> bool {
+    is_missing_table(error)
+        || matches!(
+            error.kind(),
+            ErrorKind::UndefinedColumn | ErrorKind::NotNullViolation | ErrorKind::DatatypeMismatch
+        )
+}
+
+/// Creates the tables that a site lacks. The catalog must already record that the site has lost its data.
+pub(crate) async fn create_missing_tables(definitions: &Definitions, site: &dyn Site) -> Result<()> {
+    let id = site.id();
+    for table in definitions.tables.values() {
+        for (at, fragment) in table.fragments.iter().enumerate() {
+            if fragment.adopted.contains_key(&id) || !fragment.copies().any(|copy| copy == id) {
+                continue;
+            }
+            let replica = Txn::replica(table, at, id)?;
+            let branch = site.begin(patience()).await?;
+            let failure = run_of(&*branch, &replica, None, 1).await.err();
+            branch.rollback();
+            match failure {
+                Some(error) if is_missing_table(&error) => create(site, &replica).await?,
+                Some(error) if super::passes(&error) => return Err(error),
+                // A table with an older definition is replaced when its replica is rebuilt.
+                _ => {}
+            }
+        }
+    }
+    Ok(())
+}
+
+/// True if the table of a replica that is catching up differs from its definition, and the source can refill it.
+pub(super) async fn needs_new_table(node: &Arc<Node>, target: Target) -> Result<bool> {
+    let txn = node.begin_own(patience());
+    let Some((source, replica)) = stale_replica(&txn, target)? else { return Ok(false) };
+    let source_drift = txn.branch_at(source.site).await?.drift(&source).await?;
+    let drift = txn.branch_at(replica.site).await?.drift(&replica).await?;
+    txn.rollback();
+    node.sites.ownership.verify(source.site).await?;
+    Ok(!drift.is_empty() && source_drift.iter().all(|difference| difference.readable))
+}
+
+/// Replaces the table of a replica that is catching up with an empty one.
+pub(super) async fn replace_table(node: &Arc<Node>, target: Target) -> Result<()> {
+    let txn = node.begin_own(patience());
+    let Some((_, replica)) = stale_replica(&txn, target)? else { return Ok(()) };
+    // Keeps writers out, and fails if the replica's state has changed meanwhile.
+    txn.lock_table(&replica.table, TableLock::Exclusive).await?;
+    let site = node.sites.get(target.site)?.site;
+    create(&*site, &replica).await?;
+    txn.rollback();
+    Ok(())
+}
+
+/// The source and the replica of a catch-up, unless the replica is adopted, at a group, or no longer catching up.
+fn stale_replica(txn: &Txn, target: Target) -> Result<Option<(Replica, Replica)>> {
+    let catalog = txn.catalog();
+    let Some(table) = catalog.tables.get(&target.table) else { return Ok(None) };
+    let Some(at) = table.fragment_position(target.fragment) else { return Ok(None) };
+    let fragment = &table.fragments[at];
+    let is_stale = fragment.joining.get(&target.site).is_some_and(|building| building.stale);
+    if !is_stale || fragment.adopted.contains_key(&target.site) || catalog.is_group(target.site) {
+        return Ok(None);
+    }
+    Ok(Some((Txn::first_replica(table, at)?, Txn::replica(table, at, target.site)?)))
+}
+
+async fn create(site: &dyn Site, replica: &Replica) -> Result<()> {
+    // Also clears what a MySQL site has recorded about the old table's indexes.
+    site.purge(replica.fragment).await?;
+    let branch = site.begin(patience()).await?;
+    branch.define(replica, None).await?;
+    branch.commit().await?;
+    tracing::info!(table = replica.table.name, fragment = %replica.fragment, site = %replica.site, "recreated a table");
+    Ok(())
+}

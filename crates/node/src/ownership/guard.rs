@@ -1,0 +1,378 @@
+//! The guard of one database site: it checks and renews the site's mark, and decides whether the site may be used.
+//!
+//! Invariants: one check runs at a time, and a check can be cancelled at any point. A guard that has seen another
+//! running owner stays closed.
+
+use super::Context;
+use super::mark::{Comparison, Mark, Record};
+use atoll_model::{Error, ErrorKind, Result, Site as Definition};
+use atoll_ports::site::{PreparedName, Site, StoredMark};
+use atoll_protocol::Gid;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// The interval at which the owner renews its mark.
+pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The interval between checks while the site cannot be used.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long a mark must stay unchanged before its owner counts as gone. This covers two renewals and the time that an
+/// owner needs to reconnect after an outage of the site.
+pub(super) const TAKEOVER_DELAY: Duration = Duration::from_secs(8);
+
+/// The limit for one check.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The pause after the site's role was denied writing the mark.
+const DENIED_PAUSE: Duration = Duration::from_secs(60);
+
+/// How often a check starts over when the mark changes under it.
+const ATTEMPTS: usize = 3;
+
+/// The result of the last check.
+#[derive(Clone, Debug)]
+pub(super) enum Status {
+    /// The site may be used.
+    Open,
+    /// No check has finished yet, or the guard is waiting to see whether the previous owner still runs.
+    Pending,
+    /// The check failed, usually because the site is down.
+    Failed(Error),
+    /// The site holds prepared transactions that are newer than the data directory.
+    Unresolved(Error),
+    /// The site was emptied or restored, and the catalog does not say so yet.
+    Lost,
+    /// Another server uses the site.
+    Refused,
+}
+
+/// The reason for a check.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Purpose {
+    /// Verify the mark, and leave a current one unchanged. For callers that have little time.
+    Inspect,
+    /// Verify the mark, and write it only if this run does not hold the site yet.
+    Verify,
+    /// Write the next mark.
+    Renew,
+    /// Mark the site again: its loss is now recorded in the catalog.
+    AcceptLoss,
+    /// Write the final mark of this run.
+    Release,
+}
+
+/// A mark of a previous owner, and since when it has been unchanged.
+struct Observation {
+    count: u64,
+    since: Instant,
+    has_advanced: bool,
+}
+
+#[derive(Default)]
+struct CheckState {
+    /// When the last finished check began.
+    began: Option<Instant>,
+    /// True once this run has written a mark.
+    holds: bool,
+    observation: Option<Observation>,
+    denied_at: Option<Instant>,
+}
+
+/// Decides whether one site may be used.
+pub(super) struct Guard {
+    pub(super) definition: Definition,
+    /// A separate connection pool, so that busy transactions cannot delay a renewal.
+    pub(super) probe: Arc<dyn Site>,
+    /// Wakes the monitor.
+    pub(super) wake: Notify,
+    /// True once a monitor was started.
+    pub(super) is_monitored: AtomicBool,
+    /// False if the catalog places no replica directly on the site. Replica groups rebuild their own members.
+    pub(super) has_replicas: AtomicBool,
+    context: Arc<Context>,
+    status: Mutex<Status>,
+    state: tokio::sync::Mutex<CheckState>,
+    /// A site that is only read gets no mark.
+    needs_mark: AtomicBool,
+    /// The value of `needs_mark` that the last check went by. While the two differ, users of the site wait for a check.
+    checked_needs_mark: AtomicBool,
+    is_retired: AtomicBool,
+}
+
+impl Guard {
+    pub(super) fn new(context: Arc<Context>, definition: Definition, probe: Arc<dyn Site>) -> Guard {
+        Guard {
+            definition,
+            probe,
+            wake: Notify::new(),
+            is_monitored: AtomicBool::new(false),
+            has_replicas: AtomicBool::new(true),
+            context,
+            status: Mutex::new(Status::Pending),
+            state: tokio::sync::Mutex::default(),
+            needs_mark: AtomicBool::new(false),
+            checked_needs_mark: AtomicBool::new(false),
+            is_retired: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn status(&self) -> Status {
+        self.status.lock().clone()
+    }
+
+    /// Makes the guard create a mark if the site has none.
+    pub(super) fn require_mark(&self) {
+        if !self.needs_mark.swap(true, Ordering::Relaxed) {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Stops all writing of marks.
+    pub(super) fn retire(&self) {
+        self.is_retired.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_retired(&self) -> bool {
+        self.is_retired.load(Ordering::Relaxed)
+    }
+
+    /// Succeeds if the site may be used, going by the last check if that succeeded.
+    pub(super) async fn admit(&self, site: &dyn Site) -> Result<()> {
+        let is_checked = self.checked_needs_mark.load(Ordering::Relaxed) == self.needs_mark.load(Ordering::Relaxed);
+        if is_checked && matches!(self.status(), Status::Open) {
+            return Ok(());
+        }
+        // Boxed to keep the future of every statement small.
+        Box::pin(self.verify(site, Purpose::Verify)).await
+    }
+
+    /// Succeeds if a new check finds that the site may be used. Waits while the previous owner is being observed.
+    pub(super) async fn verify(&self, site: &dyn Site, purpose: Purpose) -> Result<()> {
+        let name = &self.definition.name;
+        let unavailable = |message: String| Error::new(ErrorKind::SiteUnavailable, message);
+        loop {
+            return match self.check(site, purpose).await {
+                Status::Open => Ok(()),
+                Status::Pending if self.is_retired() => Err(unavailable(format!("site \"{name}\" is being closed"))),
+                Status::Pending => {
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                    continue;
+                }
+                Status::Failed(error) | Status::Unresolved(error) => Err(error),
+                Status::Lost => Err(unavailable(format!("site \"{name}\" was emptied or restored from a backup"))
+                    .hint("Retry shortly. Its replicas are rebuilt from other sites where that is possible.")),
+                Status::Refused => Err(unavailable(format!("site \"{name}\" is in use by another server"))
+                    .detail("That server's data directory and this one are copies of each other.")
+                    .hint("Stop the other server and restart this one, or use ALTER SITE to name another database.")),
+            };
+        }
+    }
+
+    /// Reads the mark through `site`, acts on it, and returns the new status.
+    pub(super) async fn check(&self, site: &dyn Site, purpose: Purpose) -> Status {
+        let asked = Instant::now();
+        let mut state = self.state.lock().await;
+        let before = self.status();
+        let is_fresh = purpose == Purpose::Verify && state.began.is_some_and(|began| began > asked);
+        let is_retired = self.is_retired() && purpose != Purpose::Release;
+        if is_fresh || is_retired || matches!(before, Status::Refused) {
+            return before;
+        }
+        let began = Instant::now();
+        let needs_mark = self.needs_mark.load(Ordering::Relaxed);
+        let outcome = tokio::time::timeout(CHECK_TIMEOUT, self.examine(&mut state, site, purpose)).await;
+        let status = match outcome.unwrap_or_else(|_| Err(self.unconfirmed("the check timed out"))) {
+            Ok(status) => status,
+            // A full disk or a full connection pool says nothing about who owns the site.
+            Err(_) if matches!(before, Status::Open) => Status::Open,
+            Err(error) => Status::Failed(error),
+        };
+        if purpose != Purpose::Inspect {
+            state.began = Some(began);
+            self.checked_needs_mark.store(needs_mark, Ordering::Relaxed);
+        }
+        self.log_change(&before, &status);
+        if matches!((&before, &status), (Status::Open, Status::Lost)) {
+            self.wake.notify_one();
+        }
+        *self.status.lock() = status.clone();
+        status
+    }
+
+    async fn examine(&self, state: &mut CheckState, site: &dyn Site, purpose: Purpose) -> Result<Status> {
+        let name = self.context.mark_name(self.definition.id);
+        let mut failure = self.unconfirmed("the coordinator has not claimed it");
+        for _ in 0..ATTEMPTS {
+            let stored = match site.read_mark(&name).await {
+                Ok(StoredMark::Present(text)) => Some(text),
+                Ok(StoredMark::Absent) => None,
+                // The mark of a standby can lag by any amount. It is checked once the standby is promoted.
+                Ok(StoredMark::Inaccessible) => {
+                    state.observation = None;
+                    return Ok(Status::Open);
+                }
+                Err(error) if error.kind() == ErrorKind::SiteUnavailable => {
+                    // The previous owner could not renew its mark either.
+                    state.observation = None;
+                    failure = error;
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            if let Some(status) = self.act(state, site, purpose, stored.as_deref()).await? {
+                return Ok(status);
+            }
+        }
+        Ok(Status::Failed(failure))
+    }
+
+    /// Acts on the text of the site's mark. Returns `None` if the mark must be read again.
+    async fn act(
+        &self,
+        state: &mut CheckState,
+        site: &dyn Site,
+        purpose: Purpose,
+        stored: Option<&str>,
+    ) -> Result<Option<Status>> {
+        let Context { holder, directory, leads, is_replicated, .. } = *self.context;
+        let name = &self.definition.name;
+        // A damaged mark counts as a lost one.
+        let found: Option<Mark> = stored.and_then(|text| serde_json::from_str(text).ok());
+        let record = self.context.load(self.definition.id).await?;
+        let is_own = found.is_some_and(|mark| mark.holder == holder);
+        let comparison = match record.compare(found) {
+            Comparison::Ahead if is_own => Comparison::Current,
+            other => other,
+        };
+        if !leads {
+            return Ok((comparison == Comparison::Current).then_some(Status::Open));
+        }
+        if state.holds && comparison == Comparison::Ahead {
+            return Ok(Some(Status::Refused));
+        }
+        if !state.holds
+            && record.owner_may_run(found, directory, is_replicated)
+            && let Some(status) = observe(&mut state.observation, found)
+        {
+            return Ok(Some(status));
+        }
+        match comparison {
+            Comparison::Current => {
+                let is_needed = found.is_some() || self.needs_mark.load(Ordering::Relaxed);
+                let is_due = match purpose {
+                    Purpose::Inspect => false,
+                    Purpose::Verify => !state.holds,
+                    Purpose::Renew | Purpose::AcceptLoss => true,
+                    Purpose::Release => state.holds,
+                };
+                if !is_needed || !is_due || state.denied_at.is_some_and(|at| at.elapsed() < DENIED_PAUSE) {
+                    return Ok(Some(Status::Open));
+                }
+            }
+            Comparison::Behind if purpose != Purpose::AcceptLoss && self.has_replicas.load(Ordering::Relaxed) => {
+                return Ok(Some(Status::Lost));
+            }
+            Comparison::Behind => self.require_mark(),
+            Comparison::Ahead => {
+                if let Some(error) = self.unresolved(site).await? {
+                    return Ok(Some(Status::Unresolved(error)));
+                }
+                tracing::warn!(
+                    site = name,
+                    "the data directory is older than the site; taking the site over. Run VERIFY to compare replicas"
+                );
+            }
+        }
+        let next = record.next(found, holder, directory, purpose == Purpose::Release);
+        match self.write(site, &record, (stored, found), next).await {
+            Ok(true) => state.holds = true,
+            Ok(false) => return Ok(None),
+            // The site is usable without a mark.
+            Err(error) if error.kind() == ErrorKind::InsufficientPrivilege => {
+                if state.denied_at.replace(Instant::now()).is_none() {
+                    tracing::warn!(site = name, %error, "cannot write the ownership mark; the site is not protected");
+                }
+            }
+            Err(error) => tracing::debug!(site = name, %error, "could not write the ownership mark"),
+        }
+        Ok(Some(Status::Open))
+    }
+
+    /// Replaces the site's mark. Returns false if the site no longer holds `stored`.
+    async fn write(
+        &self,
+        site: &dyn Site,
+        record: &Record,
+        (stored, found): (Option<&str>, Option<Mark>),
+        next: Mark,
+    ) -> Result<bool> {
+        let id = self.definition.id;
+        let text =
+            serde_json::to_string(&next).map_err(|e| Error::internal(format!("could not encode a mark: {e}")))?;
+        self.context.store(id, &record.announcing(found, next)).await?;
+        if !site.swap_mark(&self.context.mark_name(id), stored, &text).await? {
+            return Ok(false);
+        }
+        // A plain renewal is confirmed by the next one.
+        if found.is_none_or(|mark| next.count - mark.count > 1) {
+            self.context.store(id, &Record::confirming(next)).await?;
+        }
+        Ok(true)
+    }
+
+    /// Returns an error if the site holds prepared transactions of this database. An outdated directory lacks their
+    /// decisions, so presuming an abort could undo half of a committed transaction.
+    async fn unresolved(&self, site: &dyn Site) -> Result<Option<Error>> {
+        let parse = |name: &PreparedName| name.as_str().parse::<Gid>().ok();
+        let is_own =
+            |gid: &Gid| gid.transaction.cluster == self.context.cluster && gid.participant == site.participant();
+        let prepared = site.in_doubt().await?;
+        let Some(gid) = prepared.iter().filter_map(parse).find(is_own) else { return Ok(None) };
+        let message = format!(
+            "site \"{}\" has prepared transactions that are newer than the data directory",
+            self.definition.name
+        );
+        let error = Error::new(ErrorKind::SiteUnavailable, message)
+            .detail(format!("The outcome of transaction {} is unknown.", gid.transaction))
+            .hint("List them in atoll.in_doubt, and end each with atoll.resolve_transaction().");
+        Ok(Some(error))
+    }
+
+    fn unconfirmed(&self, why: &str) -> Error {
+        let message = format!("could not confirm ownership of site \"{}\": {why}", self.definition.name);
+        Error::new(ErrorKind::SiteUnavailable, message)
+    }
+
+    fn log_change(&self, before: &Status, now: &Status) {
+        let site = &self.definition.name;
+        match (before, now) {
+            (Status::Lost, Status::Lost) | (Status::Unresolved(_), Status::Unresolved(_)) => {}
+            (_, Status::Lost) => tracing::error!(site, "the site was emptied or restored from a backup"),
+            (_, Status::Unresolved(error)) => tracing::error!(site, %error, "the site needs an administrator"),
+            (_, Status::Refused) => tracing::error!(
+                site,
+                "the site is in use by another server that runs on a copy of this data directory; not using it"
+            ),
+            _ => {}
+        }
+    }
+}
+
+/// Observes the mark of a previous owner. Returns `None` once that owner counts as gone.
+fn observe(observation: &mut Option<Observation>, found: Option<Mark>) -> Option<Status> {
+    let count = found.map_or(0, |mark| mark.count);
+    let seen = observation.get_or_insert_with(|| Observation { count, since: Instant::now(), has_advanced: false });
+    // A single step can be the last write of an owner that has died since.
+    if count > seen.count && seen.has_advanced {
+        return Some(Status::Refused);
+    }
+    if count != seen.count {
+        *seen = Observation { count, since: Instant::now(), has_advanced: count > seen.count };
+    }
+    (seen.since.elapsed() < TAKEOVER_DELAY).then_some(Status::Pending)
+}

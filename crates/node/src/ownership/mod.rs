@@ -1,0 +1,262 @@
+//! Ownership of PostgreSQL and MySQL sites. Detects a copied data directory, and a site that was emptied or restored.
+//!
+//! The standalone server, or the cluster's coordinator, keeps a mark at each site and advances it every few seconds by
+//! compare-and-swap. The data directory remembers the mark. `mark` compares the two, `guard` acts on the result, and
+//! `site` puts the guard in front of the site. The other nodes of a cluster only compare.
+//!
+//! Invariant: a server does not use a site whose mark another running server renews. A site that has lost marks is not
+//! used until the catalog records the loss.
+
+mod guard;
+mod mark;
+mod site;
+
+use crate::coordinator::wall_clock;
+use crate::copies;
+use crate::node::Node;
+use crate::persist;
+use crate::term::Links;
+use atoll_model::{Catalog, ClusterId, Result, Site as Definition, SiteEngine, SiteId};
+use atoll_ports::cluster::DataDirectory;
+use atoll_ports::site::{Branch, BranchOptions, ParticipantId, Site};
+use futures::future::join_all;
+use guard::{Guard, Purpose, RENEWAL_INTERVAL, RETRY_INTERVAL, Status, TAKEOVER_DELAY};
+use mark::Record;
+use parking_lot::RwLock;
+use site::GuardedSite;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+const FORMAT: u32 = 1;
+
+/// The key of a standalone server's [`DataDirectory`].
+const DIRECTORY_KEY: &[u8] = b"directory";
+
+/// How long an orderly stop waits for the sites to store their final marks.
+const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// What the guards of one run have in common.
+struct Context {
+    cluster: ClusterId,
+    /// A random number that identifies this run.
+    holder: u64,
+    /// The identity of the data directory.
+    directory: u64,
+    /// True if this node writes the marks.
+    leads: bool,
+    /// True in a cluster of several nodes.
+    is_replicated: bool,
+    home: Arc<dyn Site>,
+    links: Option<Arc<dyn Links>>,
+}
+
+impl Context {
+    /// The name of a site's mark. Several sites and several Atoll databases can share a schema.
+    fn mark_name(&self, site: SiteId) -> String {
+        format!("{}/{site}", self.cluster)
+    }
+
+    async fn branch(&self) -> Result<Arc<dyn Branch>> {
+        if let Some(links) = &self.links {
+            links.caught_up().await?;
+        }
+        self.home.begin(BranchOptions::default()).await
+    }
+
+    async fn load(&self, site: SiteId) -> Result<Record> {
+        let branch = self.branch().await?;
+        let record = persist::read::<Record>(&*branch, "mark of a site", &record_key(site), FORMAT)?;
+        branch.rollback();
+        Ok(record.unwrap_or_default())
+    }
+
+    async fn store(&self, site: SiteId, record: &Record) -> Result<()> {
+        let branch = self.branch().await?;
+        persist::write(&*branch, &record_key(site), FORMAT, record)?;
+        persist::require_durable(&*branch)?;
+        branch.commit().await.map(|_| ())
+    }
+}
+
+fn record_key(site: SiteId) -> Vec<u8> {
+    format!("site-mark/{site}").into_bytes()
+}
+
+/// The guards of a node's database sites. Bounded by the number of sites ever created.
+#[derive(Default)]
+pub(crate) struct Ownership {
+    /// Unset if the environment has no data directory; sites are then used without marks.
+    context: OnceLock<Arc<Context>>,
+    directory: OnceLock<DataDirectory>,
+    guards: RwLock<HashMap<SiteId, Arc<Guard>>>,
+}
+
+impl Ownership {
+    /// Turns the checks on; call it before any database site is opened. `nodes` is the size of the cluster. Returns
+    /// true if a standalone server last ran in another directory, or before the machine was restarted.
+    pub(crate) async fn start(
+        &self,
+        directory: u64,
+        cluster: ClusterId,
+        home: Arc<dyn Site>,
+        links: Option<Arc<dyn Links>>,
+        nodes: usize,
+    ) -> Result<bool> {
+        let mut current = DataDirectory { id: directory, relocated_at: None };
+        let mut is_relocated = false;
+        if links.is_none() {
+            let branch = home.begin(BranchOptions::default()).await?;
+            match persist::read::<DataDirectory>(&*branch, "identity of the directory", DIRECTORY_KEY, FORMAT)? {
+                Some(stored) if stored.id == directory => current = stored,
+                stored => {
+                    is_relocated = stored.is_some();
+                    current.relocated_at = is_relocated.then(wall_clock);
+                    persist::write(&*branch, DIRECTORY_KEY, FORMAT, &current)?;
+                }
+            }
+            branch.commit().await?;
+        }
+        let leads = links.as_ref().is_none_or(|links| links.lead() == links.me());
+        let context =
+            Context { cluster, holder: rand::random(), directory, leads, is_replicated: nodes > 1, home, links };
+        self.context.get_or_init(|| Arc::new(context));
+        self.directory.get_or_init(|| current);
+        Ok(is_relocated)
+    }
+
+    pub(crate) fn directory(&self) -> Option<DataDirectory> {
+        self.directory.get().copied()
+    }
+
+    /// Creates the guard of a site that is new or has new options. `open` opens the guard's own connection pool.
+    pub(crate) fn register(&self, definition: &Definition, open: impl FnOnce() -> Result<Arc<dyn Site>>) -> Result<()> {
+        let is_database = matches!(definition.engine, SiteEngine::Postgres | SiteEngine::Mysql);
+        let Some(context) = self.context.get().filter(|_| is_database) else { return Ok(()) };
+        let guard = Arc::new(Guard::new(context.clone(), definition.clone(), open()?));
+        let mut guards = self.guards.write();
+        // Two tasks can open the same site at once.
+        let is_known = guards.get(&definition.id).is_some_and(|known| known.definition.options == definition.options);
+        if !is_known && let Some(old) = guards.insert(definition.id, guard) {
+            old.retire();
+        }
+        Ok(())
+    }
+
+    /// Puts a site behind its guard. A site whose options are only being tried has none.
+    pub(crate) fn guarded(&self, definition: &Definition, site: Arc<dyn Site>) -> Arc<dyn Site> {
+        match self.guard(definition.id).filter(|guard| guard.definition.options == definition.options) {
+            Some(guard) => Arc::new(GuardedSite { site, guard }),
+            None => site,
+        }
+    }
+
+    fn guard(&self, site: SiteId) -> Option<Arc<Guard>> {
+        self.guards.read().get(&site).cloned()
+    }
+
+    fn guard_of(&self, participant: ParticipantId) -> Option<Arc<Guard>> {
+        self.guards.read().values().find(|guard| guard.probe.participant() == participant).cloned()
+    }
+
+    fn all(&self) -> Vec<Arc<Guard>> {
+        self.guards.read().values().cloned().collect()
+    }
+
+    /// Gives a site a mark, because a transaction is being prepared there.
+    pub(crate) fn require_mark(&self, participant: ParticipantId) {
+        if let Some(guard) = self.guard_of(participant) {
+            guard.require_mark();
+        }
+    }
+
+    /// True if the prepared transactions at a site are newer than the decision log.
+    pub(crate) fn is_unresolved(&self, participant: ParticipantId) -> bool {
+        self.guard_of(participant).is_some_and(|guard| matches!(guard.status(), Status::Unresolved(_)))
+    }
+
+    /// Checks now that a site has not lost data and belongs to this server.
+    pub(crate) async fn verify(&self, site: SiteId) -> Result<()> {
+        let Some(guard) = self.guard(site) else { return Ok(()) };
+        guard.verify(&*guard.probe, Purpose::Verify).await
+    }
+
+    /// Waits, for a limited time, until each site is taken over, refused or found to be down.
+    pub(crate) async fn await_takeover(&self) {
+        let guards = self.all();
+        let checks = join_all(guards.iter().map(|guard| guard.admit(&*guard.probe)));
+        // The guards log what they find, and go on in the background.
+        let _ = tokio::time::timeout(TAKEOVER_DELAY + RENEWAL_INTERVAL, checks).await;
+    }
+
+    /// Writes the final marks, so that the directory can start elsewhere without a delay.
+    pub(crate) async fn release(&self) {
+        let guards = self.all();
+        guards.iter().for_each(|guard| guard.retire());
+        let open = guards.iter().filter(|guard| matches!(guard.status(), Status::Open));
+        let writes = join_all(open.map(|guard| guard.check(&*guard.probe, Purpose::Release)));
+        // Without a final mark, the stop counts as a crash.
+        let _ = tokio::time::timeout(RELEASE_TIMEOUT, writes).await;
+    }
+
+    /// Tells the guards what a new catalog places on their sites, and starts monitors for new sites.
+    pub(crate) fn follow(&self, node: &Weak<Node>, catalog: &Catalog) {
+        let guards = self.all();
+        if guards.is_empty() {
+            return;
+        }
+        let mut used = BTreeSet::new();
+        let mut marked: BTreeSet<SiteId> = catalog.groups().flat_map(|group| catalog.stored_at(group.id)).collect();
+        for fragment in catalog.tables.values().flat_map(|table| table.fragments.iter().chain(table.heirs())) {
+            used.extend(fragment.copies());
+            marked.extend(fragment.copies().filter(|site| !fragment.adopted.contains_key(site)));
+        }
+        for guard in guards {
+            let id = guard.definition.id;
+            guard.has_replicas.store(used.contains(&id), Ordering::Relaxed);
+            if marked.contains(&id) {
+                guard.require_mark();
+            }
+            if catalog.sites.contains_key(&id) && !guard.is_monitored.swap(true, Ordering::Relaxed) {
+                tokio::spawn(monitor(node.clone(), guard));
+            }
+        }
+    }
+}
+
+/// Renews a site's mark and handles the loss of its data, until the site is dropped or altered, or the node stops.
+async fn monitor(node: Weak<Node>, guard: Arc<Guard>) {
+    let site = guard.definition.id;
+    let is_active = |node: &Arc<Node>| {
+        !guard.is_retired() && !node.coordinator.is_over() && node.definitions.load().sites.contains_key(&site)
+    };
+    let mut has_warned = false;
+    while node.upgrade().is_some_and(|node| is_active(&node)) {
+        let pause = match guard.check(&*guard.probe, Purpose::Renew).await {
+            Status::Refused => return,
+            Status::Open => RENEWAL_INTERVAL,
+            Status::Lost => {
+                let Some(node) = node.upgrade() else { return };
+                if let Err(error) = record_loss(&node, &guard).await
+                    && !std::mem::replace(&mut has_warned, true)
+                {
+                    tracing::warn!(site = guard.definition.name, %error, "could not record the site's loss; retrying");
+                }
+                RETRY_INTERVAL
+            }
+            Status::Pending | Status::Failed(_) | Status::Unresolved(_) => RETRY_INTERVAL,
+        };
+        let _ = tokio::time::timeout(pause, guard.wake.notified()).await;
+    }
+}
+
+/// Takes a site's replicas out of service, and then reopens the site. After a crash, all steps are repeated.
+async fn record_loss(node: &Arc<Node>, guard: &Guard) -> Result<()> {
+    copies::report_lost_site(node, guard.definition.id).await?;
+    // Only now: an empty table must never stand in for a replica that serves.
+    let definitions = node.definitions.load_full();
+    copies::create_missing_tables(&definitions, &*guard.probe).await?;
+    guard.check(&*guard.probe, Purpose::AcceptLoss).await;
+    Ok(())
+}

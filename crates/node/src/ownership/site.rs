@@ -1,0 +1,127 @@
+//! A database site behind its [`Guard`].
+//!
+//! Invariant: rows are read or written only while the guard is open, and whatever can destroy another server's work
+//! (recovery, purging, ending connections) follows a new check.
+
+use super::guard::{Guard, Purpose, Status};
+use async_trait::async_trait;
+use atoll_model::{FragmentId, Result, Row, SiteEngine, SiteId, Value};
+use atoll_ports::query::SiteQuery;
+use atoll_ports::site::{
+    Branch, BranchOptions, Capacity, Finished, FragmentStatistics, Lost, ParticipantId, PreparedBranch, PreparedName,
+    Replica, Site, SiteTable,
+};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) struct GuardedSite {
+    pub(super) site: Arc<dyn Site>,
+    pub(super) guard: Arc<Guard>,
+}
+
+impl fmt::Debug for GuardedSite {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&self.site, f)
+    }
+}
+
+#[async_trait]
+impl Site for GuardedSite {
+    fn id(&self) -> SiteId {
+        self.site.id()
+    }
+
+    fn engine(&self) -> SiteEngine {
+        self.site.engine()
+    }
+
+    fn participant(&self) -> ParticipantId {
+        self.site.participant()
+    }
+
+    fn is_down(&self) -> bool {
+        self.site.is_down() || matches!(self.guard.status(), Status::Unresolved(_) | Status::Lost | Status::Refused)
+    }
+
+    fn capacity(&self) -> Option<Capacity> {
+        self.site.capacity()
+    }
+
+    async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>> {
+        self.guard.admit(&*self.site).await?;
+        self.site.begin(options).await
+    }
+
+    async fn read(&self, at: &Replica, key: &[Value], wanted: &[usize]) -> Result<Option<Row>> {
+        self.guard.admit(&*self.site).await?;
+        self.site.read(at, key, wanted).await
+    }
+
+    fn round_trip(&self) -> Option<Duration> {
+        self.site.round_trip()
+    }
+
+    fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
+        self.site.statistics(fragment)
+    }
+
+    async fn purge(&self, fragment: FragmentId) -> Result<()> {
+        self.guard.verify(&*self.site, Purpose::Verify).await?;
+        self.site.purge(fragment).await
+    }
+
+    fn answers_queries(&self) -> bool {
+        self.site.answers_queries()
+    }
+
+    fn statement(&self, query: &SiteQuery) -> Result<String> {
+        self.site.statement(query)
+    }
+
+    fn updates_rows(&self) -> bool {
+        self.site.updates_rows()
+    }
+
+    async fn tables(&self, schema: &str) -> Result<Vec<SiteTable>> {
+        self.site.tables(schema).await
+    }
+
+    async fn waits(&self) -> Result<Vec<(u64, u64)>> {
+        self.site.waits().await
+    }
+
+    async fn in_doubt(&self) -> Result<Vec<PreparedName>> {
+        // The check comes second because a standby, whose mark is not checked, could be promoted in between.
+        let names = self.site.in_doubt().await?;
+        self.guard.verify(&*self.site, Purpose::Verify).await?;
+        Ok(names)
+    }
+
+    async fn prepared(&self) -> Result<Vec<PreparedBranch>> {
+        let branches = self.site.prepared().await?;
+        match self.guard.admit(&*self.site).await {
+            // An administrator needs this list to resolve the transactions.
+            Err(error) if !matches!(self.guard.status(), Status::Unresolved(_)) => Err(error),
+            _ => Ok(branches),
+        }
+    }
+
+    /// Needs no check: the name belongs to a transaction of this run, or comes from one of the lists above.
+    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<Finished> {
+        self.site.finish(name, commit).await
+    }
+
+    async fn check_member(&self) -> Result<()> {
+        self.site.check_member().await
+    }
+
+    async fn check_member_table(&self, at: &Replica) -> Result<()> {
+        self.site.check_member_table(at).await
+    }
+
+    async fn refuse(&self, lost: Lost) -> Result<()> {
+        self.guard.verify(&*self.site, Purpose::Inspect).await?;
+        self.site.refuse(lost).await
+    }
+}

@@ -1,0 +1,110 @@
+//! Keeps servers that run on copies of one data directory from sweeping each other's blobs.
+//!
+//! Before each sweep, a server leaves an empty object `server-<directory>-<time>` in the object store.
+//!
+//! Invariant: a server sweeps only if no other server has left such an object recently, and only after every running
+//! server has had time to leave one.
+
+use atoll_model::Result;
+use atoll_ports::cluster::DataDirectory;
+use atoll_ports::objects::{ObjectEntry, ObjectStore};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+
+const PREFIX: &str = "server-";
+
+/// An hour in microseconds.
+const HOUR: i64 = 3_600_000_000;
+
+/// How long another server counts as running after its last sweep.
+const PRESENCE_TTL: i64 = 24 * HOUR;
+
+/// How long a directory that may be a copy waits for the original's next hourly sweep.
+const RELOCATION_DELAY: i64 = 3 * HOUR;
+
+/// Announces this server at the store, and returns true if it may remove blobs. `now` is in microseconds since 1970.
+pub(super) async fn may_sweep(store: &dyn ObjectStore, directory: DataDirectory, now: i64) -> Result<bool> {
+    let own = format!("{PREFIX}{:016x}-", directory.id);
+    let name = format!("{own}{now}");
+    store.write(&name, stream::empty().boxed()).await?;
+    let is_earlier = |entry: &ObjectEntry| std::future::ready(is_announcement(&entry.name) && entry.name != name);
+    let earlier: Vec<ObjectEntry> = store.list().try_filter(is_earlier).try_collect().await?;
+    let mut is_shared = false;
+    for entry in earlier {
+        if entry.name.starts_with(&own) || entry.written < now - PRESENCE_TTL {
+            store.remove(&entry.name).await?;
+        } else {
+            is_shared = true;
+        }
+    }
+    if is_shared {
+        tracing::info!("not removing unused blobs: another server has used the object store within the last day");
+    }
+    Ok(!is_shared && directory.relocated_at.is_none_or(|at| at < now - RELOCATION_DELAY))
+}
+
+fn is_announcement(name: &str) -> bool {
+    let parts = name.strip_prefix(PREFIX).and_then(|rest| rest.split_once('-'));
+    parts.is_some_and(|(id, time)| id.len() == 16 && u64::from_str_radix(id, 16).is_ok() && time.parse::<i64>().is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use async_trait::async_trait;
+    use atoll_model::Error;
+    use atoll_ports::objects::ObjectBytes;
+    use futures::stream::BoxStream;
+    use parking_lot::Mutex;
+    use std::ops::Range;
+
+    /// Keeps the names of objects, and dates each by the time in its name.
+    #[derive(Default)]
+    struct Names(Mutex<Vec<ObjectEntry>>);
+
+    #[async_trait]
+    impl ObjectStore for Names {
+        async fn write(&self, name: &str, _bytes: ObjectBytes) -> Result<()> {
+            let written = name.rsplit('-').next().and_then(|time| time.parse().ok()).unwrap_or(0);
+            self.0.lock().push(ObjectEntry { name: name.to_owned(), written });
+            Ok(())
+        }
+
+        async fn read(&self, _name: &str, _range: Range<u64>) -> Result<ObjectBytes> {
+            Err(Error::internal("announcements are never read"))
+        }
+
+        async fn remove(&self, name: &str) -> Result<()> {
+            self.0.lock().retain(|entry| entry.name != name);
+            Ok(())
+        }
+
+        fn list(&self) -> BoxStream<'static, Result<ObjectEntry>> {
+            let entries = self.0.lock().clone();
+            stream::iter(entries.into_iter().map(Ok)).boxed()
+        }
+    }
+
+    #[tokio::test]
+    async fn a_copy_sweeps_only_after_the_original_is_gone() -> Result<()> {
+        let store = Names::default();
+        store.write("server-logs", stream::empty().boxed()).await?;
+        let original = DataDirectory { id: 1, relocated_at: None };
+        let copy = DataDirectory { id: 2, relocated_at: Some(0) };
+        assert!(!may_sweep(&store, copy, 1).await?, "the original has not had time to announce itself");
+        for hour in 1..30 {
+            assert!(!may_sweep(&store, original, hour * HOUR).await?);
+            assert!(!may_sweep(&store, copy, hour * HOUR + 1).await?);
+        }
+        assert!(may_sweep(&store, copy, 54 * HOUR).await?);
+        assert_eq!(store.0.lock().len(), 2, "one announcement and the unrelated object remain");
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn a_restarted_server_sweeps_at_once() -> Result<()> {
+        let (store, directory) = (Names::default(), DataDirectory { id: 1, relocated_at: None });
+        assert!(may_sweep(&store, directory, 1).await?);
+        assert!(may_sweep(&store, directory, 2).await?);
+        Ok(())
+    }
+}

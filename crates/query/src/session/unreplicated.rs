@@ -1,0 +1,36 @@
+//! The NOTICE for a new table that has only one replica in a cluster.
+//!
+//! Invariant: the console's list of unreplicated tables (`front/console/findings.js`) uses the same rule.
+
+use super::SqlSession;
+use atoll_model::{BLOBS, Catalog, CatalogCommand, Fragment, SiteEngine};
+use atoll_ports::session::Notice;
+
+impl SqlSession {
+    /// Adds the notice if `command`, which produced `catalog`, created a fragment whose rows exist on one node only.
+    pub(super) fn notice_unreplicated(&mut self, catalog: &Catalog, command: &CatalogCommand) {
+        let (name, only) = match command {
+            CatalogCommand::CreateTable(new) => (&new.name, None),
+            CatalogCommand::CreateFragment { table, fragment } => (table, Some(&fragment.name)),
+            _ => return,
+        };
+        let Some(table) = catalog.table(name).filter(|_| name != BLOBS) else { return };
+        let mut created = table.fragments.iter().filter(|fragment| only.is_none_or(|only| fragment.name == *only));
+        if !created.any(|fragment| is_unreplicated(catalog, fragment)) || self.engine.cluster.nodes().is_empty() {
+            return;
+        }
+        let message = match only {
+            Some(fragment) => format!("fragment \"{fragment}\" of table \"{name}\" is not replicated"),
+            None => format!("table \"{name}\" is not replicated"),
+        };
+        let hint = "Its rows are lost if a node loses its disk. To replicate a table, create it \
+                    WITH (replicas = 3, replication = 'quorum') or WITH (replicas = 2, replication = 'all').";
+        self.notices.push(Notice { severity: "NOTICE", sqlstate: "00000", message, hint: Some(hint) });
+    }
+}
+
+/// A replica group replicates by itself, and an external database may have replication of its own.
+fn is_unreplicated(catalog: &Catalog, fragment: &Fragment) -> bool {
+    let [site] = fragment.replicas.as_slice() else { return false };
+    catalog.sites.get(site).is_some_and(|site| site.engine == SiteEngine::Embedded)
+}
