@@ -117,7 +117,8 @@ fn a_cycle_may_lead_through_a_client_of_a_site() {
     let (one, other) = (PostgreSql::start(), PostgreSql::start());
     let (_atoll, mut clients) = crossed(&[&at_postgresql(&one), &at_postgresql(&other)]);
     let mut stranger = connect(&one);
-    let table = rows(&mut stranger, "SELECT format('atoll.%I', tablename) FROM pg_tables WHERE tablename ~ '^f[0-9]+$'");
+    let table =
+        rows(&mut stranger, "SELECT format('atoll.%I', tablename) FROM pg_tables WHERE tablename ~ '^f[0-9]+$'");
     run(&mut stranger, "BEGIN");
     run(&mut stranger, &format!("UPDATE {} SET by = 0 WHERE id = 2", table[0]));
     let began = Instant::now();

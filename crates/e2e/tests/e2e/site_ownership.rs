@@ -1,0 +1,242 @@
+//! Copied, moved and restored data directories, and database sites that come back empty or restored.
+//!
+//! Invariant under test: a copy never harms the sites of a running server, and a site that has lost data never
+//! answers as if it had not.
+
+use atoll_e2e::asking::{becomes, connect, refused, rows, run};
+use atoll_e2e::mariadb::MariaDb;
+use atoll_e2e::server::{Atoll, PostgreSql, Server as _};
+use atoll_e2e::wire::Client;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+const REPLICAS_NOT_SERVING: &str =
+    "SELECT count(*) FROM atoll.replicas WHERE table_name = 'pair' AND state <> 'serving'";
+
+/// Starts a server with the database site `s`. Table `single` is stored only there; `pair` is also stored locally.
+fn start(engine: &str, url: &str) -> (Atoll, Client) {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, &format!("CREATE SITE s ENGINE {engine} OPTIONS (url '{url}')"));
+    for sql in [
+        "CREATE SITE here ENGINE embedded",
+        "CREATE TABLE single (id int PRIMARY KEY) WITH (sites = 's')",
+        "CREATE TABLE pair (id int PRIMARY KEY, n int UNIQUE) WITH (sites = 's, here', replication = 'all')",
+        "INSERT INTO single VALUES (1)",
+        "INSERT INTO pair SELECT g, g FROM generate_series(1, 20) g",
+    ] {
+        run(&mut client, sql);
+    }
+    (atoll, client)
+}
+
+fn copy_directory(from: &Path, to: &Path) {
+    std::fs::remove_dir_all(to).expect("the directory is removed");
+    assert!(Command::new("cp").arg("-R").arg(from).arg(to).status().expect("cp runs").success());
+}
+
+/// Returns a stopped server whose data directory is a copy of the original's.
+fn copy_of(original: &Atoll) -> Atoll {
+    let mut copy = Atoll::start();
+    copy.kill();
+    let signal = |name: &str| {
+        if let Some(id) = original.process_id() {
+            Command::new("kill").args([name, &id.to_string()]).status().expect("kill runs");
+        }
+    };
+    signal("-STOP");
+    copy_directory(&original.data(), &copy.data());
+    signal("-CONT");
+    copy
+}
+
+fn restart(atoll: &mut Atoll) -> Client {
+    atoll.restart().unwrap_or_else(|e| panic!("{e}"));
+    connect(&*atoll)
+}
+
+fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !condition() {
+        assert!(began.elapsed() < TIMEOUT, "timed out waiting until {what}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// Returns the name of a transaction of the server's first run, and the name of its branch at site `s`.
+fn transaction_names(client: &mut Client) -> (String, String) {
+    becomes(client, "SELECT count(*) > 0 FROM atoll.transactions_log", &["t"]);
+    let logged = rows(client, "SELECT transaction_name FROM atoll.transactions_log LIMIT 1").remove(0);
+    let site = rows(client, "SELECT site_id FROM atoll.sites WHERE name = 's'").remove(0);
+    let transaction = format!("{logged}000");
+    let branch = format!("{transaction}_{site}");
+    (transaction, branch)
+}
+
+fn prepare(there: &mut Client, name: &str) {
+    run(there, &format!("BEGIN; SELECT pg_current_xact_id(); PREPARE TRANSACTION '{name}'"));
+}
+
+/// The name of the site's table for `pair`.
+fn pair_table(client: &mut Client) -> String {
+    format!("f{}", rows(client, "SELECT fragment_id FROM atoll.replicas WHERE table_name = 'pair'").remove(0))
+}
+
+/// Starts a copy next to the original, and checks that only the original can use the site.
+fn assert_copy_is_refused(original: &Atoll) {
+    let mut copy = copy_of(original);
+    let mut client = restart(&mut copy);
+    for sql in ["SELECT * FROM single", "INSERT INTO single VALUES (3)"] {
+        let (sqlstate, message) = refused(&mut client, sql);
+        assert_eq!((sqlstate.as_str(), message.contains("in use by another server")), ("08006", true), "{message}");
+    }
+    run(&mut client, "DROP TABLE single");
+    let problem = "SELECT problem LIKE '%in use by another server%' FROM atoll.in_doubt WHERE site = 's'";
+    assert_eq!(rows(&mut client, problem), ["t"]);
+    let mut client = connect(original);
+    run(&mut client, "INSERT INTO single VALUES (2)");
+    assert_eq!(rows(&mut client, "SELECT id FROM single ORDER BY id"), ["1", "2"]);
+}
+
+#[test]
+fn a_copy_leaves_a_postgresql_site_alone() {
+    let server = PostgreSql::start();
+    let (original, mut client) = start("postgres", &server.url());
+    let (mut there, (_, branch)) = (connect(&server), transaction_names(&mut client));
+    prepare(&mut there, &branch);
+    assert_copy_is_refused(&original);
+    assert_eq!(rows(&mut there, "SELECT gid FROM pg_prepared_xacts"), [branch]);
+}
+
+#[test]
+fn a_copy_leaves_a_mysql_site_alone() {
+    let mut server = MariaDb::start(&[]).expect("a private MariaDB");
+    let (original, _client) = start("mysql", &server.fresh_database().expect("a database"));
+    assert_copy_is_refused(&original);
+}
+
+#[test]
+fn a_moved_directory_takes_its_site_over() {
+    let server = PostgreSql::start();
+    let (mut first, _client) = start("postgres", &server.url());
+    first.terminate().expect("an orderly stop");
+    let mut second = copy_of(&first);
+    run(&mut restart(&mut second), "INSERT INTO single VALUES (2)");
+    second.kill();
+    let mut third = copy_of(&second);
+    assert_eq!(rows(&mut restart(&mut third), "SELECT count(*) FROM single"), ["2"]);
+}
+
+#[test]
+fn a_restored_directory_leaves_newer_transactions_to_the_administrator() {
+    let server = PostgreSql::start();
+    let (mut original, mut client) = start("postgres", &server.url());
+    let (transaction, branch) = transaction_names(&mut client);
+    original.terminate().expect("an orderly stop");
+    let mut restored = copy_of(&original);
+    run(&mut restart(&mut original), "INSERT INTO single VALUES (2)");
+    original.kill();
+    let mut there = connect(&server);
+    prepare(&mut there, &branch);
+
+    let mut client = restart(&mut restored);
+    let (_, message) = refused(&mut client, "SELECT * FROM single");
+    assert!(message.contains("newer than the data directory"), "{message}");
+    assert_eq!(
+        rows(&mut client, "SELECT transaction_name, decision FROM atoll.in_doubt"),
+        [format!("{transaction},-")]
+    );
+    run(&mut client, &format!("SELECT atoll.resolve_transaction('{transaction}', 'commit')"));
+    assert_eq!(rows(&mut client, "SELECT count(*) FROM single"), ["2"]);
+}
+
+/// Checks that `pair` is rebuilt with `expected` rows, and that `single` fails until its loss is accepted.
+fn assert_loss_is_handled(client: &mut Client, expected: &str, mut count_at_site: impl FnMut() -> Option<String>) {
+    eventually("the replica is rebuilt", || {
+        if let Ok(reply) = client.query("SELECT count(*) FROM pair") {
+            assert_eq!(reply.scalar(), Some(expected));
+        }
+        count_at_site().as_deref() == Some(expected)
+    });
+    becomes(client, REPLICAS_NOT_SERVING, &["0"]);
+    refused(client, "SELECT * FROM single");
+    run(client, "ACCEPT DATA LOSS ON SITE s");
+    run(client, "INSERT INTO single VALUES (9)");
+    run(client, "INSERT INTO pair VALUES (99, 99)");
+}
+
+fn count_at(there: &mut Client, table: &str) -> Option<String> {
+    there.query(&format!("SELECT count(*) FROM atoll.{table}")).ok()?.scalar().map(str::to_owned)
+}
+
+#[test]
+fn an_emptied_postgresql_site_is_rebuilt() {
+    let server = PostgreSql::start();
+    let (_atoll, mut client) = start("postgres", &server.url());
+    let (mut there, table) = (connect(&server), pair_table(&mut client));
+    run(&mut there, "DROP SCHEMA atoll CASCADE");
+    assert_loss_is_handled(&mut client, "20", || count_at(&mut there, &table));
+}
+
+#[test]
+fn an_emptied_mysql_site_is_rebuilt() {
+    let mut server = MariaDb::start(&[]).expect("a private MariaDB");
+    let (_atoll, mut client) = start("mysql", &server.fresh_database().expect("a database"));
+    let count = format!("SELECT count(*) FROM {}", pair_table(&mut client));
+    server.query("app", "DROP DATABASE test0; CREATE DATABASE test0").expect("the database is emptied");
+    assert_loss_is_handled(&mut client, "20", || server.query("test0", &count).ok()?.pop());
+}
+
+#[test]
+fn a_restored_site_is_not_read() {
+    let mut server = PostgreSql::start();
+    server.fresh_database();
+    let (mut atoll, mut client) = start("postgres", &server.url());
+    let table = pair_table(&mut client);
+    let mut admin = Client::connect(server.address(), "postgres", "postgres").expect("a connection");
+    atoll.terminate().expect("an orderly stop");
+    run(&mut admin, "CREATE DATABASE backup TEMPLATE test0");
+    run(&mut restart(&mut atoll), "INSERT INTO pair VALUES (21, 21)");
+    atoll.kill();
+    run(&mut admin, "DROP DATABASE test0 WITH (FORCE)");
+    run(&mut admin, "ALTER DATABASE backup RENAME TO test0");
+    let (mut client, mut there) = (restart(&mut atoll), connect(&server));
+    assert_loss_is_handled(&mut client, "21", || count_at(&mut there, &table));
+}
+
+#[test]
+fn a_rebuild_recreates_a_dropped_table() {
+    let server = PostgreSql::start();
+    let (_atoll, mut client) = start("postgres", &server.url());
+    let (mut there, table) = (connect(&server), pair_table(&mut client));
+    let fragment = rows(&mut client, "SELECT fragment FROM atoll.replicas WHERE table_name = 'pair'").remove(0);
+    run(&mut there, &format!("DROP TABLE atoll.{table}"));
+    run(&mut client, &format!("REBUILD FRAGMENT {fragment} OF pair AT s"));
+    becomes(&mut client, REPLICAS_NOT_SERVING, &["0"]);
+    assert_eq!(count_at(&mut there, &table).as_deref(), Some("20"));
+}
+
+#[test]
+fn adopted_tables_need_no_mark() {
+    let server = PostgreSql::start();
+    let mut there = connect(&server);
+    run(&mut there, "CREATE ROLE app LOGIN; CREATE TABLE old (id int PRIMARY KEY); GRANT ALL ON old TO app");
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(
+        &mut client,
+        &format!("CREATE SITE s ENGINE postgres OPTIONS (url 'postgres://app@{}/postgres')", server.address()),
+    );
+    for sql in [
+        "CREATE TABLE adopted (id int PRIMARY KEY) TABLESPACE s OPTIONS (table 'public.old')",
+        "CREATE TABLE own (id int PRIMARY KEY)",
+        "BEGIN; INSERT INTO adopted VALUES (1); INSERT INTO own VALUES (1); COMMIT",
+    ] {
+        run(&mut client, sql);
+    }
+    assert_eq!(rows(&mut client, "SELECT id FROM adopted"), ["1"]);
+    assert_eq!(rows(&mut there, "SELECT to_regnamespace('atoll') IS NULL"), ["t"]);
+}

@@ -1,0 +1,31 @@
+//! Creating a table with a single replica gives a NOTICE in a cluster, and only there.
+
+use atoll_e2e::asking::{becomes, connect, run};
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::server::Atoll;
+
+#[test]
+fn a_cluster_announces_unreplicated_tables() {
+    let cluster = Cluster::start(3);
+    let mut client = connect(cluster.node(1));
+    becomes(&mut client, "SELECT count(DISTINCT node) FROM atoll.sites", &["3"]);
+    let unreplicated = Some("table \"t\" is not replicated");
+    for (sql, expected) in [
+        ("CREATE TABLE t (id int PRIMARY KEY)", unreplicated),
+        ("CREATE TABLE t AS SELECT 1 AS id", unreplicated),
+        ("CREATE TABLE t (id int PRIMARY KEY) WITH (replicas = 2, replication = 'all')", None),
+        ("CREATE TABLE t (id int PRIMARY KEY) WITH (replicas = 3, replication = 'quorum')", None),
+    ] {
+        run(&mut client, sql);
+        assert_eq!(client.notices(), expected.as_slice(), "{sql}");
+        run(&mut client, "DROP TABLE t");
+    }
+}
+
+#[test]
+fn a_standalone_server_does_not() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY)");
+    assert!(client.notices().is_empty());
+}
