@@ -61,7 +61,7 @@ function* ofTransactions({ doubts }) {
   }
 }
 
-/** Not a fault, so it is shown below the findings: tables with a fragment whose only replica is on a node of a cluster. */
+/** Tables with a fragment whose only replica is on a node of a cluster. This is no fault, so it is shown apart. */
 export function unreplicated(sites, copies) {
   const atNodes = new Set(sites.filter((site) => site.engine === 'embedded' && site.node).map((site) => site.name));
   const counts = new Map();
