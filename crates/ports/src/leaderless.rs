@@ -4,7 +4,7 @@
 
 use crate::site::Replica;
 use async_trait::async_trait;
-use atoll_model::leaderless::{Asked, Clock, Forget, Head, Loss, Piece, Standing};
+use atoll_model::leaderless::{Asked, Clock, Forget, Head, Loss, Piece, RequestRecord, Standing};
 use atoll_model::{FragmentId, RelationId, Result, SiteId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
@@ -47,6 +47,27 @@ pub trait LeaderlessStore: Send + Sync {
 
     /// Removes all that a stand-in has.
     async fn discard(&self, at: &Replica) -> Result<()>;
+
+    /// Enters the rows from a split or a merge in a replica's clock, if it has any. `false`: try again later.
+    async fn register_base_rows(&self, at: &Replica) -> Result<bool>;
+
+    /// Whether a stale replica has writes of its own to keep, and may do so by catching up from `source`.
+    fn can_resume(&self, at: &Replica, source: &Standing) -> Result<bool>;
+
+    /// Trusts a stale replica that has caught up in that way.
+    async fn trust(&self, at: &Replica) -> Result<()>;
+
+    /// Begins a transfer of all rows of a replica, even if it is void.
+    fn send_stale(&self, at: &Replica) -> Result<(Head, Pieces)>;
+
+    /// Makes a void replica whole with the rows that it has.
+    async fn accept_loss(&self, at: &Replica) -> Result<()>;
+
+    /// The next records of a replica's requests after a key, which is empty at first. Returns none at the end.
+    fn requests(&self, at: &Replica, after: &[u8]) -> Result<Vec<RequestRecord>>;
+
+    /// Durably gives a replica the requests of a fragment that its own replaces.
+    async fn inherit_requests(&self, at: &Replica, records: &[RequestRecord]) -> Result<()>;
 
     /// How many tombstones a copy has.
     fn tombstones(&self, at: &Replica) -> Result<u64>;

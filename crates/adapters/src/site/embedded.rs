@@ -27,7 +27,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Name of the key space of the node's own values.
@@ -42,6 +42,8 @@ pub struct EmbeddedEngine {
     spaces: RwLock<HashMap<SiteId, Arc<Space>>>,
     /// The layout of each table's newest version that was seen. One entry per table, so bounded by the catalog.
     codecs: RwLock<HashMap<RelationId, Arc<TableCodec>>>,
+    /// See [`EmbeddedEngine::mark_leaderless_replicas_stale`].
+    stale_mark: AtomicU64,
 }
 
 impl EmbeddedEngine {
@@ -51,6 +53,7 @@ impl EmbeddedEngine {
     /// Those of files.
     pub fn new(store: Arc<Store>, participant: ParticipantId, column_cache: u64) -> Result<Arc<Self>> {
         let meta = store.space(META)?;
+        let stale_mark = AtomicU64::new(leaderless::stored_stale_mark(&store, &meta)?);
         Ok(Arc::new(EmbeddedEngine {
             store,
             participant,
@@ -58,6 +61,7 @@ impl EmbeddedEngine {
             columns: ColumnCache::new(column_cache),
             spaces: RwLock::default(),
             codecs: RwLock::default(),
+            stale_mark,
         }))
     }
 
@@ -217,6 +221,18 @@ impl EmbeddedBranch {
         Ok((self.engine.space(replica.site)?, self.engine.codec(&replica.table)?))
     }
 
+    /// As `at`, for reading the snapshot.
+    fn readable(&self, replica: &Replica) -> Result<(Arc<Space>, Arc<TableCodec>)> {
+        self.engine.suspect_copy(replica)?.map_or(Ok(()), |copy| copy.check_snapshot_trusted(&self.txn))?;
+        self.at(replica)
+    }
+
+    /// As `at`, for locking the newest rows.
+    fn lockable(&self, replica: &Replica) -> Result<(Arc<Space>, Arc<TableCodec>)> {
+        self.engine.suspect_copy(replica)?.map_or(Ok(()), |copy| copy.check_trusted(&self.txn))?;
+        self.at(replica)
+    }
+
     async fn write(&self, at: &Replica, changes: Vec<RowChange>, request: Option<&str>) -> Result<()> {
         let changes: Vec<Change> = changes
             .into_iter()
@@ -281,12 +297,12 @@ impl Branch for EmbeddedBranch {
     }
 
     async fn get(&self, at: &Replica, key: &[Value]) -> Result<Option<Row>> {
-        let (space, codec) = self.at(at)?;
+        let (space, codec) = self.readable(at)?;
         codec.get(&self.txn, &space, at.fragment.0, key)
     }
 
     fn scan(&self, at: &Replica, request: ScanRequest) -> Result<BatchStream> {
-        let (space, codec) = self.at(at)?;
+        let (space, codec) = self.readable(at)?;
         let plan = ScanPlan {
             columns: request.columns,
             index: request.index.map_or(0, |IndexId(id)| id),
@@ -308,7 +324,7 @@ impl Branch for EmbeddedBranch {
         strength: LockMode,
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
-        let (space, codec) = self.at(at)?;
+        let (space, codec) = self.lockable(at)?;
         let patience = if wait == LockWait::Wait { self.wait } else { kv::LockWait::Never };
         let found = codec.lock_rows(self.with(&space, at, patience), keys, mode(strength)).await?;
         if wait == LockWait::NoWait && found.iter().any(|row| !row.locked) {
@@ -324,7 +340,7 @@ impl Branch for EmbeddedBranch {
         values: &[Value],
         strength: LockMode,
     ) -> Result<Option<Row>> {
-        let (space, codec) = self.at(at)?;
+        let (space, codec) = self.lockable(at)?;
         let index = index.map_or(0, |IndexId(id)| id);
         codec.find_unique(self.with(&space, at, self.wait), index, values, mode(strength)).await
     }
@@ -345,6 +361,9 @@ impl Branch for EmbeddedBranch {
     async fn define(&self, at: &Replica, before: Option<&Table>) -> Result<()> {
         if let Some(before) = before.filter(|_| at.table.leaderless().is_some()) {
             return self.noting_failure(self.engine.copy(at)?.redefine(&self.txn, self.wait, before).await);
+        }
+        if let Some(copy) = self.engine.suspect_copy(at)? {
+            return self.noting_failure(copy.create(&self.txn, self.wait).await);
         }
         // A stored row says itself which columns it has, and a fragment's key space needs no creation.
         Ok(())

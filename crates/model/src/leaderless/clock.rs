@@ -22,6 +22,10 @@ impl Dot {
 pub struct Clock(Vec<(SiteId, u64)>);
 
 impl Clock {
+    /// The origin, in a replica's clock, of the rows with which a split or a merge filled the fragment. No site has
+    /// this id.
+    pub const BASE: SiteId = SiteId(0);
+
     /// The number of a site.
     pub fn get(&self, site: SiteId) -> u64 {
         self.0.iter().find(|(known, _)| *known == site).map_or(0, |(_, number)| *number)

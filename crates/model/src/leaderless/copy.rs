@@ -48,6 +48,16 @@ impl Shape {
     pub fn of(table: &Table) -> Shape {
         Shape([table.next_column, table.columns.len() as u16, table.next_index, table.indexes.len() as u16])
     }
+
+    /// Whether this is an earlier definition of the same table.
+    pub fn precedes(self, other: Shape) -> bool {
+        // Adding a column or an index raises this by one, and so does dropping one.
+        let changes = |shape: Shape| {
+            let [next_column, columns, next_index, indexes] = shape.0.map(i32::from);
+            2 * next_column - columns + 2 * next_index - indexes
+        };
+        changes(self) < changes(other)
+    }
 }
 
 /// What a copy asks another for.
@@ -103,6 +113,15 @@ pub struct Item {
     pub origins: Vec<SiteId>,
     /// Its stored form.
     pub state: Vec<u8>,
+}
+
+/// A request that was executed at a fragment, as it is passed on to the fragments that replace that one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestRecord {
+    /// The stored key of its record, which contains the request id.
+    pub key: Vec<u8>,
+    /// When it was recorded, in microseconds since 1970.
+    pub recorded_at: u64,
 }
 
 /// What a copy may forget.

@@ -9,10 +9,11 @@ mod json;
 mod shown;
 #[cfg(test)]
 mod tests;
+mod undo;
 mod version;
 
 pub use clock::{Clock, Dot};
-pub use copy::{Asked, Forget, Head, Item, Kind, Piece, Role, Shape, Standing};
+pub use copy::{Asked, Forget, Head, Item, Kind, Piece, RequestRecord, Role, Shape, Standing};
 pub use shown::{Loss, Operation};
 pub use version::{Increment, MAX_SET_BYTES, Rules, Version, Writer};
 

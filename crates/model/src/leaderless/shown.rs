@@ -66,6 +66,9 @@ impl Version {
         if !self.has_conflict() {
             return Some(row);
         }
+        if self.stays_deleted(rules) {
+            return None;
+        }
         let (counted, taken) = (self.shares(|write| &write.counted), self.shares(|write| &write.taken));
         for (at, column, treatment) in rules.columns() {
             row[at] = match treatment {
@@ -103,14 +106,20 @@ impl Version {
     /// The latest share of each site in each counter.
     pub(super) fn shares(&self, of: impl Fn(&Write) -> &Vec<Share>) -> Vec<Share> {
         let mut shares: Vec<Share> = self.0.iter().flat_map(of).copied().collect();
-        shares.sort_by_key(|share| (share.column, share.began.site, std::cmp::Reverse(share.stamp)));
-        shares.dedup_by_key(|share| (share.column, share.began.site));
+        // A site has one share in a counter, but a record for each of its undos.
+        let id = |share: &Share| (share.column, share.began.site, share.is_record().then_some(share.began.stamp));
+        shares.sort_by_key(|share| (id(share), std::cmp::Reverse(share.stamp)));
+        shares.dedup_by_key(|share| id(share));
         shares
     }
 
     /// The elements of a set that no write has seen and left out, in order.
     pub(super) fn elements(&self, column: ColumnId) -> Vec<&Element> {
         let mut all: Vec<&Element> = self.0.iter().flat_map(|w| &w.elements).filter(|e| e.column == column).collect();
+        if self.0.iter().any(|write| write.row.is_none()) {
+            // A replica that has forgotten the deleted row must show the same after a new INSERT.
+            all.retain(|element| !self.is_undone(element.dot));
+        }
         all.sort_unstable();
         let is_kept = |same: &&[&Element]| same.len() >= self.0.iter().filter(|write| write.saw(same[0].dot)).count();
         all.chunk_by(|a, b| a == b).filter(is_kept).map(|same| same[0]).collect()
@@ -142,6 +151,10 @@ impl Version {
                 losses.extend(is_hidden.then(|| (write.dot, loss(write.dot, Operation::Delete, None))));
                 continue;
             };
+            // An undo of a deleted row carries no value that a client could miss.
+            if write.is_undo() && (shown.is_none() || self.0.iter().any(|other| other.follows_forgotten(write.dot))) {
+                continue;
+            }
             for (dot, columns) in self.hidden(rules, write, shown.as_ref()) {
                 let operation = if dot == write.life { Operation::Insert } else { Operation::Update };
                 losses.insert(dot, loss(dot, operation, Some(json::members(rules, row, columns))));

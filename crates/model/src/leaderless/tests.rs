@@ -179,3 +179,72 @@ fn an_insert_at_a_slow_clock_wins_over_the_deletion_that_its_copy_has_forgotten(
     }
     Ok(())
 }
+
+/// The version after a site has added 1 to the counter and set a column, and the increment.
+fn incremented(table: &Table, before: &Version, (site, now): (u32, u64)) -> Result<(Version, Increment)> {
+    let mut row = before.shown(rules(table)).expect("the row exists");
+    add(1)(&mut row);
+    set(1, now as i64)(&mut row);
+    let mut after = before.clone();
+    let (_, increments) = after.write(rules(table), Writer { site: SiteId(site), now, forgotten: 0 }, Some(row))?;
+    Ok((after, increments[0]))
+}
+
+fn undone(table: &Table, before: &Version, (site, now): (u32, u64), increment: Increment) -> Result<Version> {
+    let mut after = before.clone();
+    assert!(after.undo(rules(table), Writer { site: SiteId(site), now, forgotten: 0 }, &increment)?);
+    assert_eq!(joined(before, &after), after);
+    Ok(after)
+}
+
+fn counter(table: &Table, version: &Version) -> Option<i64> {
+    version.shown(rules(table)).and_then(|row| row[3].as_i64())
+}
+
+#[test]
+fn an_undo_does_not_win_over_a_concurrent_delete() -> Result<()> {
+    let t = table(Conflict::Crdt)?;
+    let row = written(&t, &Version::default(), (1, 1), |_| {})?;
+    let ((original, _), (duplicate, increment)) = (incremented(&t, &row, (1, 2))?, incremented(&t, &row, (2, 3))?);
+    let both = joined(&original, &duplicate);
+    let undo = undone(&t, &both, (2, 9), increment)?;
+    assert_eq!(counter(&t, &undo), Some(1));
+    for seen in [&original, &both] {
+        let gone = deleted(&t, seen, (3, 5))?;
+        let merged = joined(&gone, &undo);
+        assert_eq!((counter(&t, &merged), losses(&t, &merged)), (None, vec![]));
+        assert_eq!(counter(&t, &written(&t, &merged, (2, 10), add(7))?), Some(7), "inserted after the undo");
+        assert_eq!(counter(&t, &joined(&written(&t, &gone, (3, 6), add(7))?, &undo)), Some(7), "inserted beside it");
+    }
+    // This DELETE did not see the original request, which wins over it as any UPDATE does.
+    assert_eq!(counter(&t, &joined(&deleted(&t, &row, (3, 5))?, &undo)), Some(1));
+    Ok(())
+}
+
+#[test]
+fn undoing_the_duplicates_that_kept_a_deleted_row_deletes_it() -> Result<()> {
+    let t = table(Conflict::Crdt)?;
+    let row = written(&t, &Version::default(), (1, 1), add(5))?;
+    let (once, first) = incremented(&t, &row, (2, 2))?;
+    let (twice, second) = incremented(&t, &once, (2, 3))?;
+    let kept = joined(&twice, &deleted(&t, &row, (1, 4))?);
+    let half = undone(&t, &kept, (2, 5), first)?;
+    let none = undone(&t, &half, (2, 6), second)?;
+    assert_eq!([&kept, &half, &none].map(|version| counter(&t, version)), [Some(2), Some(1), None]);
+    let updated = written(&t, &row, (3, 2), set(2, 8))?;
+    assert_eq!(counter(&t, &joined(&none, &updated)), Some(0), "a real UPDATE still wins");
+    Ok(())
+}
+
+#[test]
+fn records_of_undos_are_bounded() -> Result<()> {
+    let t = table(Conflict::Crdt)?;
+    let mut version = written(&t, &Version::default(), (1, 1), add(5))?;
+    for now in 2..200 {
+        let (duplicate, increment) = incremented(&t, &version, (2, now))?;
+        version = undone(&t, &duplicate, (2, now), increment)?;
+    }
+    assert_eq!((counter(&t, &version), version.0[0].taken.len()), (Some(5), 65));
+    assert!(written(&t, &version, (1, 1 << 40), add(1))?.0[0].taken.is_empty());
+    Ok(())
+}

@@ -5,6 +5,7 @@
 //!
 //! Invariant: no write of a version has seen another one of it, and they are in the order of their dots.
 
+use super::undo::prune_records;
 use super::{Clock, Dot};
 use crate::{Column, ColumnId, Conflict, Error, ErrorKind, Leaderless, Merge, Result, Row, SIBLINGS_COLUMN};
 use crate::{SiteId, Table, Value};
@@ -22,7 +23,7 @@ pub struct Version<R = Row>(pub(super) Vec<Write<R>>);
 pub(super) struct Write<R = Row> {
     pub(super) dot: Dot,
     /// Of other sites: it saw all earlier writes of its own. For the site of [`Dot::ZERO`]: [`Writer::forgotten`].
-    saw: Clock,
+    pub(super) saw: Clock,
     /// The INSERT that it goes back to; of a DELETE its own dot.
     pub(super) life: Dot,
     /// `None`: it is a DELETE.
@@ -30,7 +31,7 @@ pub(super) struct Write<R = Row> {
     /// The writes from which values are, where that is not `life`.
     cells: Vec<(ColumnId, Dot)>,
     pub(super) counted: Vec<Share>,
-    /// Shares as a DELETE has found them.
+    /// Shares as a DELETE has found them, and the records of [undos](super::undo).
     pub(super) taken: Vec<Share>,
     pub(super) elements: Vec<Element>,
 }
@@ -56,10 +57,10 @@ pub(super) struct Element {
 /// What a write has added to a counter: enough to take it back.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Increment {
-    column: ColumnId,
+    pub(super) column: ColumnId,
     began: Dot,
-    stamp: u64,
-    by: i128,
+    pub(super) stamp: u64,
+    pub(super) by: i128,
 }
 
 /// A copy that writes.
@@ -231,9 +232,10 @@ impl Version {
         // A row without a version may have had one: the write must win over its deletion, which other copies may still have.
         let forgotten = if self.0.is_empty() { forgotten } else { 0 };
         let dot = Dot { stamp: now.max(self.stamp().max(forgotten) + 1), site };
-        let seen = self.0.iter().flat_map(|write| write.saw.iter().chain([(write.dot.site, write.dot.stamp)]));
-        let saw = seen.filter(|(other, _)| *other != site).chain([(Dot::ZERO.site, forgotten)]).collect();
-        let (counted, taken) = (self.shares(|write| &write.counted), self.shares(|write| &write.taken));
+        let mut saw = seen_by(&self.0, site);
+        saw.raise(Dot::ZERO.site, forgotten);
+        let (counted, mut taken) = (self.shares(|write| &write.counted), self.shares(|write| &write.taken));
+        prune_records(&mut taken, dot.stamp);
         let mut write = Write { dot, saw, life: dot, row: None, cells: vec![], counted, taken, elements: vec![] };
         let mut increments = vec![];
         match row {
@@ -256,7 +258,7 @@ impl Version {
     }
 
     /// The row as it would be without an increment, if that still counts.
-    pub fn without(&self, rules: Rules<'_>, increment: &Increment) -> Option<Row> {
+    pub(super) fn without(&self, rules: Rules<'_>, increment: &Increment) -> Option<Row> {
         let is_its = |share: &&Share| share.column == increment.column && share.began == increment.began;
         self.shares(|write| &write.counted).iter().find(is_its)?;
         if self.shares(|write| &write.taken).iter().find(is_its).is_some_and(|share| share.stamp >= increment.stamp) {
@@ -303,6 +305,12 @@ impl Version {
     }
 }
 
+/// The version vector of a write at `site` that replaces these writes.
+pub(super) fn seen_by(replaced: &[Write], site: SiteId) -> Clock {
+    let seen = replaced.iter().flat_map(|write| write.saw.iter().chain([(write.dot.site, write.dot.stamp)]));
+    seen.filter(|(other, _)| *other != site).collect()
+}
+
 /// Adds to the writing site's shares what it takes for the counters to have the row's values.
 fn count(rules: Rules<'_>, write: &mut Write, before: Option<&Row>, row: &Row) -> Vec<Increment> {
     let (dot, mut increments) = (write.dot, vec![]);
@@ -325,7 +333,10 @@ fn count(rules: Rules<'_>, write: &mut Write, before: Option<&Row>, row: &Row) -
 
 /// The value of a counter.
 pub(super) fn total(column: ColumnId, counted: &[Share], taken: &[Share]) -> i128 {
-    let gone = |share: &Share| taken.iter().find(|t| t.column == column && t.began == share.began).map_or(0, |t| t.sum);
+    let undone = |deleted: &Share| taken.iter().filter(|t| t.undoes_part_of(deleted)).map(|t| t.sum).sum::<i128>();
+    let gone = |share: &Share| {
+        taken.iter().find(|t| t.column == column && t.began == share.began).map_or(0, |t| t.sum - undone(t))
+    };
     counted.iter().filter(|share| share.column == column).map(|share| share.sum - gone(share)).sum()
 }
 

@@ -1,7 +1,7 @@
 //! What other nodes ask about the copies here.
 
 use super::Replicator;
-use super::wire::{Opening, Question, decode, encode};
+use super::wire::{Question, decode, encode};
 use crate::coordinator::wall_clock;
 use async_trait::async_trait;
 use atoll_model::{NodeId, Result};
@@ -29,11 +29,19 @@ impl Answerer for Replicator {
             }
             Question::Copies => encode(&self.own_copies(&layout)),
             Question::Losses(table, site, skip) => encode(&self.own_losses(&layout, table, site, skip)?),
+            Question::Salvage(copy, stale) => encode(&self.salvage(copy, stale).await?),
+            Question::Requests(copy, after) => {
+                layout.local(copy)?;
+                encode(&self.requests(copy, after).await?)
+            }
+            Question::InheritRequests(copy, heir, records) => {
+                layout.local(copy)?;
+                encode(&self.inherit_requests(copy, heir, records).await?)
+            }
         }
     }
 
     async fn converse(&self, _: NodeId, opening: Bytes, conversation: Conversation) -> Result<()> {
-        let Opening::Transfer(from, asked) = decode(&opening)?;
-        self.send(from, &asked, &conversation.outgoing).await
+        self.serve(decode(&opening)?, &conversation.outgoing).await
     }
 }

@@ -11,7 +11,7 @@ use atoll_protocol::leaderless::{Floor, Place};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use tokio::time::Instant;
 
 #[derive(Default)]
@@ -39,8 +39,10 @@ pub(super) struct Local {
     pub(super) site: SiteId,
     /// Held by whoever changes it, but for transactions.
     pub(super) work: Arc<tokio::sync::Mutex<Work>>,
-    /// How far it was at a time of the store.
-    pub(super) known: Mutex<Option<(Standing, u64)>>,
+    /// How far it was at a time of the store. Whether it is stale depends on its place.
+    pub(super) known: Mutex<Option<(Place, (Standing, u64))>>,
+    /// Its clock shows the rows that a split or a merge gave it, if there are any.
+    pub(super) is_base_registered: AtomicBool,
     pub(super) received_rows: AtomicU64,
     pub(super) received_bytes: AtomicU64,
 }
@@ -152,6 +154,7 @@ impl Placed {
 impl Local {
     fn new(site: SiteId) -> Arc<Local> {
         let (received_rows, received_bytes) = (AtomicU64::new(0), AtomicU64::new(0));
-        Arc::new(Local { site, work: Arc::default(), known: Mutex::default(), received_rows, received_bytes })
+        let (work, known, is_base_registered) = (Arc::default(), Mutex::default(), AtomicBool::new(false));
+        Arc::new(Local { site, work, known, is_base_registered, received_rows, received_bytes })
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! It drives [`atoll_protocol::leaderless`]. `links` tells other nodes how far the copies here are; `upkeep` has each do what follows from that; `transfer` brings changes from one
 //! copy to another; `quorum` is what transactions ask for; `answers` what other nodes do; `report` what the views do.
+//! `recovery` rebuilds replicas that have lost data, and `requests` passes request ids on in splits and merges.
 //!
 //! Invariant: it belongs to no term. It goes on by the newest catalog that it was given, with whichever nodes it reaches.
 
@@ -9,10 +10,14 @@ mod answers;
 mod layout;
 mod links;
 mod quorum;
+mod recovery;
 mod report;
+mod requests;
 mod transfer;
 mod upkeep;
 mod wire;
+
+pub(crate) use recovery::accept_loss;
 
 use arc_swap::ArcSwap;
 use atoll_model::leaderless::{Role, Standing};
@@ -80,7 +85,7 @@ impl Replicator {
     }
 
     /// A catalog is in force.
-    pub(crate) fn follow(&self, catalog: &Arc<Catalog>) {
+    pub fn follow(&self, catalog: &Arc<Catalog>) {
         let _following = self.following.lock();
         let before = self.layout.load_full();
         let is_needed = before.catalog.is_some() || catalog.tables.values().any(|table| table.leaderless().is_some());
@@ -126,11 +131,13 @@ impl Replicator {
     fn timed_standing(&self, placed: &Placed, local: &Local) -> Result<(Standing, u64)> {
         let at = placed.replica(local.site);
         let changed = self.store.unchanged_since(&at)?;
-        if let Some(known) = local.known.lock().as_ref().filter(|(_, read)| *read >= changed) {
+        let place = placed.place(local.site);
+        if let Some((_, known)) = local.known.lock().as_ref().filter(|(was, known)| *was == place && known.1 >= changed)
+        {
             return Ok(known.clone());
         }
         let read = self.store.standing(&at)?;
-        *local.known.lock() = Some(read.clone());
+        *local.known.lock() = Some((place, read.clone()));
         Ok(read)
     }
 

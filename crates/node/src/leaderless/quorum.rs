@@ -35,13 +35,16 @@ impl Replicator {
     /// The copies of a fragment that can be used, as far as is known. If there are such here, the first of them alone: so this process has no conflicts with itself.
     pub(crate) fn usable(&self, fragment: &Fragment) -> Vec<SiteId> {
         let layout = self.layout.load();
-        let is_usable = |site: &SiteId| {
-            layout.is_up(*site) && self.known(&layout, (fragment.id, *site)).is_none_or(|s| s.role != Role::Void)
-        };
+        let is_usable = |site: &SiteId| self.is_usable(&layout, (fragment.id, *site));
         let here =
             fragment.replicas.iter().copied().filter(|site| layout.has(*site) && layout.node_of(*site).is_none());
         let here: Vec<SiteId> = here.filter(is_usable).take(1).collect();
         if here.is_empty() { fragment.replicas.iter().copied().filter(is_usable).collect() } else { here }
+    }
+
+    /// Whether a replica is neither down nor stale, as far as is known.
+    fn is_usable(&self, layout: &Layout, copy: CopyId) -> bool {
+        layout.is_up(copy.1) && self.known(layout, copy).is_none_or(|standing| standing.role != Role::Void)
     }
 
     /// How far a copy is, as far as that is known without asking.
@@ -84,6 +87,11 @@ impl Replicator {
             return self.ask(node, &Question::Standing(copy), PATIENCE).await;
         }
         let (placed, local) = layout.local(copy)?;
+        if self.may_have_base_rows(placed, local)
+            && let Ok(_work) = timeout(Duration::from_secs(1), local.work.lock()).await
+        {
+            self.register_base_rows(placed, local).await?;
+        }
         let standing = self.standing(placed, local)?;
         if placed.place(copy.1).is_whole(standing.role) {
             Ok(standing)
@@ -99,6 +107,7 @@ impl Replicator {
     pub(crate) async fn catch_up(&self, copy: CopyId, seen: Clock) -> Result<Option<Standing>> {
         let layout = self.layout.load_full();
         let Some(placed) = layout.fragments.get(&copy.0) else { return Ok(None) };
+        self.check_not_void(copy)?;
         let (mut need, mut sources, quorum) = (seen, vec![], placed.options.read_quorum as usize);
         let others = placed.fragment().replicas.iter().copied().filter(|site| *site != copy.1 && quorum > 1);
         let ask = |site| async move { (site, self.standing_of((copy.0, site)).await) };
@@ -139,7 +148,7 @@ impl Replicator {
 
     fn acks(&self, layout: &Layout, placed: &Placed, origin: SiteId) -> Acks {
         let copies = placed.fragment().replicas.iter().filter(|site| **site != origin);
-        let copies: Vec<_> = copies.map(|site| (*site, layout.is_up(*site))).collect();
+        let copies: Vec<_> = copies.map(|site| (*site, self.is_usable(layout, (placed.id(), *site)))).collect();
         let is_spare = |site: &SiteId| {
             // One that fails together with a copy stands in for nothing.
             let shares_node =
@@ -192,7 +201,7 @@ impl Replicator {
     ///
     /// # Errors
     /// `SiteUnavailable`.
-    pub(crate) async fn settle(&self, fragment: FragmentId, sites: &[SiteId]) -> Result<()> {
+    pub async fn settle(&self, fragment: FragmentId, sites: &[SiteId]) -> Result<()> {
         for _ in 0..ROUNDS {
             let standings = try_join_all(sites.iter().map(|site| self.standing_of((fragment, *site)))).await?;
             let need: Clock = standings.iter().flat_map(|standing| standing.clock.iter()).collect();
@@ -252,6 +261,7 @@ impl Replicator {
             let layout = self.layout.load_full();
             let (placed, local) = layout.local(reach.copy)?;
             let Ok(work) = timeout_at(deadline, local.work.lock()).await else { break };
+            self.register_base_rows(placed, local).await?;
             if let Some(standing) = self.has_reached(&layout, &reach)? {
                 return Ok(standing);
             }

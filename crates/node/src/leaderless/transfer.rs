@@ -5,8 +5,9 @@
 use super::layout::{Layout, Local, Placed};
 use super::wire::{First, Opening, decode, encode};
 use super::{CopyId, Replicator, unavailable};
-use atoll_model::leaderless::{Asked, Kind, Piece, Role};
+use atoll_model::leaderless::{Asked, Head, Kind, Piece, Role};
 use atoll_model::{Error, Result, SiteId};
+use atoll_ports::leaderless::Pieces;
 use atoll_ports::transport::{Conversation, Incoming, Outgoing};
 use atoll_protocol::leaderless::Place;
 use bytes::Bytes;
@@ -27,24 +28,46 @@ impl Replicator {
         source: SiteId,
         asked: Asked,
     ) -> Result<()> {
-        let from = (placed.id(), source);
-        let (Some(node), Some(link)) = (layout.node_of(source), layout.link_to(source)) else {
+        let source = self.open(layout, source, Opening::Transfer((placed.id(), source), asked.clone())).await?;
+        self.receive(placed, local, &asked, source).await
+    }
+
+    /// Merges all rows of a stale replica into a stale one here, which stays stale. The caller has its `Work`.
+    pub(super) async fn pull_stale(&self, layout: &Layout, placed: &Placed, local: &Local, site: SiteId) -> Result<()> {
+        let at = placed.replica(local.site);
+        let mut source = self.open(layout, site, Opening::StaleRows((placed.id(), site))).await?;
+        let (mut head, mut piece) = decode::<First>(&source.next().await?)?.ok_or_else(silent)?;
+        // The rows of an unfinished transfer count too.
+        head.standing.clock = head.standing.horizon.clone();
+        loop {
+            // A last piece would make the replica whole before it has the rows of the remaining ones.
+            let is_last = std::mem::take(&mut piece.is_last);
+            self.store.merge(&at, &Asked::Everything, &head, piece).await?;
+            if is_last {
+                return Ok(());
+            }
+            piece = decode::<Piece>(&source.next().await?)?;
+        }
+    }
+
+    /// Begins a transfer from a site of this process or of another node.
+    async fn open<'a>(&self, layout: &'a Layout, site: SiteId, opening: Opening) -> Result<Source<'a>> {
+        let (Some(node), Some(link)) = (layout.node_of(site), layout.link_to(site)) else {
             let (here, there) = Conversation::pair();
-            let (this, wanted) = (self.handle(), asked.clone());
+            let this = self.handle();
             self.spawn(async move {
-                if let Err(error) = this.send(from, &wanted, &there.outgoing).await {
+                if let Err(error) = this.serve(opening, &there.outgoing).await {
                     // Unless the receiver has given up.
                     let _ = there.outgoing.fail(error).await;
                 }
             });
-            return self.receive(placed, local, &asked, Source { incoming: here.incoming, link: None }).await;
+            return Ok(Source { incoming: here.incoming, link: None, _outgoing: here.outgoing });
         };
-        let opening = Opening::Transfer(from, asked.clone());
         let conversation = tokio::select! {
             begun = self.converse_with(node, &opening) => begun?,
             () = link.fails() => return Err(silent()),
         };
-        self.receive(placed, local, &asked, Source { incoming: conversation.incoming, link: Some(link) }).await
+        Ok(Source { incoming: conversation.incoming, link: Some(link), _outgoing: conversation.outgoing })
     }
 
     async fn receive(&self, placed: &Placed, local: &Local, asked: &Asked, mut source: Source<'_>) -> Result<()> {
@@ -58,6 +81,13 @@ impl Replicator {
         };
         if !matches!(asked, Asked::Since(_)) {
             self.store.clear(&at, &head.standing.clock).await?;
+        } else if placed.place(local.site) == Place::Serving
+            && !stands_in
+            && head.standing.role != Role::StandIn
+            && self.store.has_lost(&at, &head.standing.clock)?
+        {
+            // A quorum can ask for this transfer before the loss was noticed. Completing it would hide the loss.
+            return self.void(&at).await;
         }
         loop {
             let rows = piece.items.iter().filter(|item| item.kind == Kind::Row).count() as u64;
@@ -73,8 +103,20 @@ impl Replicator {
         }
     }
 
+    /// Sends the transfer that another replica has opened.
+    pub(super) async fn serve(&self, opening: Opening, outgoing: &Outgoing) -> Result<()> {
+        match opening {
+            Opening::Transfer(from, asked) => self.send(from, &asked, outgoing).await,
+            Opening::StaleRows(from) => {
+                let at = self.layout.load_full().local(from)?.0.replica(from.1);
+                let (head, pieces) = self.store.send_stale(&at)?;
+                send_pieces(head, pieces, outgoing).await
+            }
+        }
+    }
+
     /// Sends what a copy here is asked for.
-    pub(super) async fn send(&self, from: CopyId, asked: &Asked, outgoing: &Outgoing) -> Result<()> {
+    async fn send(&self, from: CopyId, asked: &Asked, outgoing: &Outgoing) -> Result<()> {
         let layout = self.layout.load_full();
         let (placed, local) = layout.local(from)?;
         let (at, place, role) = (placed.replica(from.1), placed.place(from.1), self.standing(placed, local)?.role);
@@ -94,22 +136,34 @@ impl Replicator {
             }
             return Err(not_whole(&layout, placed, from.1));
         }
-        let say = |message: Bytes| async { timeout(PATIENCE, outgoing.send(message)).await.map_err(|_| silent())? };
-        let Some((head, mut pieces)) = self.store.send(&at, asked)? else { return say(encode(&First::None)?).await };
-        let first = pieces.next().ok_or_else(|| Error::internal("a transfer without pieces"))??;
-        say(encode(&Some((head, first)))?).await?;
-        for piece in pieces {
-            say(encode(&piece?)?).await?;
-            tokio::task::yield_now().await;
+        let transfer = self.store.send(&at, asked)?;
+        match transfer {
+            Some((head, pieces)) => send_pieces(head, pieces, outgoing).await,
+            None => send_message(encode(&First::None)?, outgoing).await,
         }
-        Ok(())
     }
+}
+
+async fn send_pieces(head: Head, mut pieces: Pieces, outgoing: &Outgoing) -> Result<()> {
+    let first = pieces.next().ok_or_else(|| Error::internal("a transfer without pieces"))??;
+    send_message(encode(&Some((head, first)))?, outgoing).await?;
+    for piece in pieces {
+        send_message(encode(&piece?)?, outgoing).await?;
+        tokio::task::yield_now().await;
+    }
+    Ok(())
+}
+
+async fn send_message(message: Bytes, outgoing: &Outgoing) -> Result<()> {
+    timeout(PATIENCE, outgoing.send(message)).await.map_err(|_| silent())?
 }
 
 /// Where the pieces of a transfer come from.
 struct Source<'a> {
     incoming: Incoming,
     link: Option<&'a super::links::Link>,
+    /// Keeps the conversation open in both directions.
+    _outgoing: Outgoing,
 }
 
 impl Source<'_> {
@@ -135,4 +189,7 @@ fn silent() -> Error {
 pub(super) fn not_whole(layout: &Layout, placed: &Placed, site: SiteId) -> Error {
     let (fragment, site) = (&placed.fragment().name, layout.name_of(site));
     unavailable(format!("the copy of fragment \"{fragment}\" at site \"{site}\" is being filled"))
+        .detail("It is new or has lost data, and serves when it has caught up with the other replicas.")
+        .hint("Start all nodes that hold the fragment. If no good replica is left, see ACCEPT DATA LOSS.")
+        .table(&placed.table.name)
 }

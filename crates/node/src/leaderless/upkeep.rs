@@ -5,6 +5,7 @@
 use super::Replicator;
 use super::layout::{Layout, Local, Placed, Work};
 use super::links::GATHER;
+use atoll_model::leaderless::{Asked, Role};
 use atoll_model::{ErrorKind, Result};
 use atoll_ports::site::Replica;
 use atoll_protocol::leaderless::{Next, Place, next};
@@ -98,13 +99,22 @@ pub(super) async fn expire(replicator: Weak<Replicator>) {
 impl Replicator {
     pub(super) fn next(&self, layout: &Layout, placed: &Placed, local: &Local) -> Result<Option<Next>> {
         // The others first: none of them can have more of this site's than it has afterwards.
-        let others = self.others(layout, placed, local.site);
-        Ok(next(local.site, placed.place(local.site), &self.standing(placed, local)?, &others))
+        let mut others = self.others(layout, placed, local.site);
+        let own = self.standing(placed, local)?;
+        if own.role == Role::Void {
+            // The topology does not restrict a rebuild.
+            others.iter_mut().for_each(|other| other.is_followed = layout.is_up(other.site));
+        }
+        Ok(next(local.site, placed.place(local.site), &own, &others))
     }
 
     async fn work(&self, layout: &Layout, placed: &Placed, local: &Local, work: &mut Work, looks: bool) -> Result<()> {
+        self.register_base_rows(placed, local).await?;
         // Whatever becomes of the rest: a copy that cannot follow one of the others still has to bound its log.
         let followed = match self.next(layout, placed, local)? {
+            Some(Next::Ask(source, Asked::Everything)) if placed.place(local.site) == Place::Serving => {
+                self.rebuild(layout, placed, local, source).await
+            }
             Some(next) => self.carry_out(layout, placed, local, next).await,
             None => Ok(()),
         };
@@ -144,11 +154,24 @@ impl Replicator {
         if !is_whole {
             return Ok(());
         }
-        let forget = work.floor.step(local.site, &own, at, &self.others(layout, placed, local.site));
+        let (replica, others) = (placed.replica(local.site), self.others(layout, placed, local.site));
+        // Only the log shows that a replica has lost commits once it has written again, so check before trimming it.
+        for other in &others {
+            if let Some(theirs) = other.whole()
+                && placed.place(local.site) == Place::Serving
+                && theirs.clock.get(local.site) > own.logged_since.get(local.site)
+                && self.store.has_lost(&replica, &theirs.clock)?
+            {
+                self.void(&replica).await?;
+                self.changed.send_replace(());
+                return Ok(());
+            }
+        }
+        let forget = work.floor.step(local.site, &own, at, &others);
         if forget.deletions.is_none() && own.logged_since.covers(&forget.log) {
             return Ok(());
         }
-        let outcome = self.store.forget(&placed.replica(local.site), &forget).await;
+        let outcome = self.store.forget(&replica, &forget).await;
         if !matches!(outcome, Ok(true)) {
             work.floor.begin_anew();
         }

@@ -1,8 +1,8 @@
 //! What nodes say to each other about leaderless tables, as `postcard` writes it. Nothing here changes once it is released: what is new is another variant behind the others.
 
 use super::{CopyId, Replicator, unavailable};
-use atoll_model::leaderless::{Asked, Clock, Head, Piece, Standing};
-use atoll_model::{Error, ErrorKind, NodeId, RelationId, Result, SiteId};
+use atoll_model::leaderless::{Asked, Clock, Head, Piece, RequestRecord, Standing};
+use atoll_model::{Error, ErrorKind, FragmentId, NodeId, RelationId, Result, SiteId};
 use atoll_ports::transport::{Conversation, Service};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -22,6 +22,12 @@ pub(super) enum Question {
     Copies,
     /// `Vec<LostUpdate>`: the next of a table's that a site knows, after so many. None: there are no more.
     Losses(RelationId, SiteId, usize),
+    /// `()`, once the replica has collected the rows of these stale replicas and serves again.
+    Salvage(CopyId, Vec<(SiteId, Standing)>),
+    /// `Vec<RequestRecord>`: the next records of a replica after a key. Empty at the end.
+    Requests(CopyId, Vec<u8>),
+    /// `()`, once the site has stored these records of a fragment for one of its heirs.
+    InheritRequests(CopyId, FragmentId, Vec<RequestRecord>),
 }
 
 /// A copy is to have something.
@@ -39,6 +45,8 @@ pub(super) struct Reach {
 #[derive(Serialize, Deserialize)]
 pub(super) enum Opening {
     Transfer(CopyId, Asked),
+    /// All rows of a replica, although it is stale.
+    StaleRows(CopyId),
 }
 
 /// `None`: whoever asks has to begin anew.

@@ -118,7 +118,11 @@ impl Txn {
 
     /// Gives a table's empty heirs all rows. The caller has locked it exclusively, and has filled the heirs of its parent.
     pub(crate) async fn fill_heirs(&self, table: &Arc<Table>) -> Result<()> {
-        // The copies of a leaderless table are the same by now. Each heir begins with plain rows at all its copies, which need no versions.
+        if let Some(replicator) = self.node.replicator.as_ref().filter(|_| table.leaderless().is_some()) {
+            replicator.pass_on_requests(table).await?;
+        }
+        // The replicas of a leaderless table are identical by now, so each heir begins with rows without versions.
+        // Its replicas enter these base rows in their clocks after the switch.
         let plain = table.leaderless().map(|_| Arc::new(Table { replication: Replication::All, ..(**table).clone() }));
         let table = plain.as_ref().unwrap_or(table);
         for at in table.sources() {

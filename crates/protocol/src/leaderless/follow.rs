@@ -65,6 +65,11 @@ pub fn next(site: SiteId, place: Place, own: &Standing, others: &[Other]) -> Opt
     }
     let followed = || others.iter().filter(|other| other.is_followed);
     if !place.is_whole(own.role) {
+        // A serving replica that is away may be the only one left with writes that this one has acknowledged.
+        let is_away = |other: &Other| other.place == Place::Serving && (!other.is_followed || other.standing.is_none());
+        if place == Place::Serving && others.iter().any(is_away) {
+            return None;
+        }
         // From the copy that has most of this site's earlier writes, as the rest would have it begin anew once more.
         let sources = followed().filter_map(|other| Some((other.whole()?.clock.get(site), other.site)));
         return sources.max().map(|(_, source)| Next::Ask(source, Asked::Everything));

@@ -4,17 +4,53 @@
 
 use super::EmbeddedEngine;
 use async_trait::async_trait;
-use atoll_model::leaderless::{Asked, Clock, Forget, Head, Piece, Standing};
-use atoll_model::{FragmentId, RelationId, Result, SiteId};
+use atoll_model::leaderless::{Asked, Clock, Forget, Head, Piece, RequestRecord, Standing};
+use atoll_model::{Error, ErrorKind, FragmentId, RelationId, Result, SiteId};
 use atoll_ports::leaderless::{LeaderlessStore, Losses, Pieces};
 use atoll_ports::site::Replica;
 use atoll_storage::rows::LeaderlessCopy;
+use atoll_storage::{Space, Store, TxnOptions};
 use std::collections::HashMap;
+use std::sync::atomic::Ordering;
+
+/// The key, among the node's own values, of [`LeaderlessCopy::stale_mark`].
+const STALE_MARK: &[u8] = b"leaderless-stale-mark";
+
+/// The stored stale mark, or 0.
+pub(super) fn stored_stale_mark(store: &Store, meta: &Space) -> Result<u64> {
+    let txn = store.begin(TxnOptions { read_only: true, ..TxnOptions::default() });
+    let Some(stored) = txn.get(meta, STALE_MARK)? else { return Ok(0) };
+    let damaged = |_| Error::new(ErrorKind::DataCorrupted, "the stale mark of leaderless replicas is damaged");
+    <[u8; 8]>::try_from(stored.payload()).map(u64::from_be_bytes).map_err(damaged)
+}
 
 impl EmbeddedEngine {
+    /// Durably marks as stale every leaderless replica that this store should hold now, including those of which it
+    /// has no trace. Each stays unavailable until it has caught up from a good replica. Replicas that are created later
+    /// are not affected. Call it before the node serves; it needs no catalog, and repeating it does no harm.
+    ///
+    /// # Errors
+    /// Those of writing.
+    pub async fn mark_leaderless_replicas_stale(&self) -> Result<()> {
+        let mark = self.store.timestamp().max(self.stale_mark.load(Ordering::Acquire)) + 1;
+        let txn = self.store.begin(TxnOptions::default());
+        txn.use_reserve();
+        txn.put(&self.meta, STALE_MARK, &mark.to_be_bytes())?;
+        txn.commit().await?;
+        self.stale_mark.store(mark, Ordering::Release);
+        Ok(())
+    }
+
+    /// The replica, if it is leaderless and might be stale. Transactions of other nodes cannot know that in time.
+    pub(super) fn suspect_copy(&self, at: &Replica) -> Result<Option<LeaderlessCopy>> {
+        let is_suspect = at.table.leaderless().is_some() && self.stale_mark.load(Ordering::Acquire) != 0;
+        is_suspect.then(|| self.copy(at)).transpose()
+    }
+
     pub(super) fn copy(&self, at: &Replica) -> Result<LeaderlessCopy> {
         let (space, codec) = (self.space(at.site)?, self.codec(&at.table)?);
-        Ok(LeaderlessCopy { store: self.store.clone(), space, codec, site: at.site, fragment: at.fragment.0 })
+        let (store, stale_mark) = (self.store.clone(), self.stale_mark.load(Ordering::Acquire));
+        Ok(LeaderlessCopy { store, space, codec, site: at.site, fragment: at.fragment.0, stale_mark })
     }
 }
 
@@ -54,6 +90,34 @@ impl LeaderlessStore for EmbeddedEngine {
 
     async fn discard(&self, at: &Replica) -> Result<()> {
         self.copy(at)?.discard().await
+    }
+
+    async fn register_base_rows(&self, at: &Replica) -> Result<bool> {
+        self.copy(at)?.register_base_rows().await
+    }
+
+    fn can_resume(&self, at: &Replica, source: &Standing) -> Result<bool> {
+        self.copy(at)?.can_resume(source)
+    }
+
+    async fn trust(&self, at: &Replica) -> Result<()> {
+        self.copy(at)?.trust().await
+    }
+
+    fn send_stale(&self, at: &Replica) -> Result<(Head, Pieces)> {
+        self.copy(at)?.send_stale().map(|(head, transfer)| (head, Box::new(transfer) as Pieces))
+    }
+
+    async fn accept_loss(&self, at: &Replica) -> Result<()> {
+        self.copy(at)?.accept_loss().await
+    }
+
+    fn requests(&self, at: &Replica, after: &[u8]) -> Result<Vec<RequestRecord>> {
+        self.copy(at)?.requests(after)
+    }
+
+    async fn inherit_requests(&self, at: &Replica, records: &[RequestRecord]) -> Result<()> {
+        self.copy(at)?.inherit_requests(records).await
     }
 
     fn tombstones(&self, at: &Replica) -> Result<u64> {

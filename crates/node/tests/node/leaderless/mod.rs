@@ -6,6 +6,7 @@
 //!
 //! `ATOLL_LEADERLESS_SEEDS` says how many schedules are tried.
 
+mod disks;
 mod forgetting;
 mod world;
 

@@ -2,7 +2,7 @@
 
 use super::table::{Asking, Definition, asked, b, maybe, t, table, texts, time};
 use crate::rows::number;
-use atoll_model::leaderless::Role;
+use atoll_model::leaderless::{Clock, Role};
 use atoll_model::{Catalog, FragmentId, Row, Table, Topology, Value, text};
 use atoll_ports::leaderless::{CopyInfo, LostUpdate};
 use futures::FutureExt as _;
@@ -71,7 +71,8 @@ fn copy(catalog: &Catalog, copy: &CopyInfo, all: &[CopyInfo]) -> Row {
     };
     let mut reached = all.iter().filter(|other| other.counts.is_some());
     let has_all = reached.all(|other| copy.standing.clock.covers(&other.standing.clock));
-    let positions = copy.standing.clock.iter().map(|(site, position)| (catalog.site_name(site), position.into()));
+    let of_sites = copy.standing.clock.iter().filter(|(site, _)| *site != Clock::BASE);
+    let positions = of_sites.map(|(site, position)| (catalog.site_name(site), position.into()));
     let clock = serde_json::Value::Object(positions.collect()).to_string();
     vec![
         t(role),

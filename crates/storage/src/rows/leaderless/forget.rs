@@ -3,7 +3,8 @@
 //! Invariant: what is gone is gone with the commit that says so in the standing, or after it. None of that needs to be durable, but that a copy is void.
 
 use super::merge::PATIENCE;
-use super::{Encoded, LOG, LeaderlessCopy, ROWS, TOMBSTONES, VERSIONS, decode, log_entry, prefixed, requests};
+use super::{BASE_CHECKED, Encoded, LOG, LeaderlessCopy, ROWS, TOMBSTONES, TRUST, VERSIONS};
+use super::{decode, log_entry, prefixed, requests};
 use crate::kv::{LockMode, LockWait, Space, Store, Txn, TxnOptions};
 use crate::rows::key::key_prefix;
 use crate::rows::write::PREFIX;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 const CHUNK: usize = 2000;
 
 /// Microseconds for which records of requests are kept at least, and of lost updates at most.
-const REQUESTS_KEPT: u64 = 3600 * 1_000_000;
+pub(super) const REQUESTS_KEPT: u64 = 3600 * 1_000_000;
 const LOSSES_KEPT: u64 = 30 * 24 * 3600 * 1_000_000;
 
 /// Lost updates of a table that are kept; the oldest go.
@@ -131,11 +132,14 @@ impl LeaderlessCopy {
             txn.commit().await?;
         }
         let indexes = self.codec.indexes.iter().map(|index| index.id);
-        for order in [LOG, ROWS, VERSIONS, TOMBSTONES].into_iter().chain(indexes).collect::<Vec<_>>() {
+        for order in
+            [TRUST, BASE_CHECKED, LOG, ROWS, VERSIONS, TOMBSTONES].into_iter().chain(indexes).collect::<Vec<_>>()
+        {
             self.store.purge(&self.space, &self.key(order, &[]), 0).await?;
         }
         self.store.forget_size(&self.space, self.fragment);
         let txn = begin(&self.store);
+        self.forget_old_shape(&txn)?;
         self.put_standing(&txn, &Standing { role: Role::Void, ..Standing::default() })?;
         txn.commit().await.map(drop)
     }

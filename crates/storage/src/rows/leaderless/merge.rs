@@ -21,7 +21,7 @@ impl LeaderlessCopy {
     pub async fn merge(&self, asked: &Asked, head: &Head, piece: Piece) -> Result<()> {
         let view = self.view();
         self.check_shape(&view, head.shape)?;
-        let mut standing = self.standing_in(&view)?;
+        let mut standing = self.recorded_standing(&view)?;
         drop(view);
         // This one comparison makes late transfers and old stand-ins harmless: none brings a row back whose deletion is forgotten.
         let needs_all = standing.role == Role::Void && matches!(asked, Asked::Since(_));
@@ -45,6 +45,9 @@ impl LeaderlessCopy {
         let logged_since = standing.logged_since.clone();
         if piece.is_last {
             self.complete(&mut standing, asked, head);
+            if *asked == Asked::Everything {
+                self.put_trust(&txn)?;
+            }
         }
         self.put_standing(&txn, &standing)?;
         txn.commit().await?;

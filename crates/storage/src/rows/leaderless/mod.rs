@@ -2,6 +2,8 @@
 //!
 //! | behind `[fragment]` | key | value |
 //! |---|---|---|
+//! | `FFF9` | | empty: the replica was searched for [base rows](base) |
+//! | `FFFA` | | the store's stale mark at the time when the replica became [trusted](trust) |
 //! | `FFFB` | | the [`Shape`] of the table, once its definition has changed |
 //! | `FFFC` | a row's key | its [`Version`], in which the row of a single write is left out. A row may have none: [`Version::initial`] |
 //! | `FFFD` | a row's key | a tombstone: the version of a row that is deleted. Scans of rows meet none |
@@ -13,10 +15,12 @@
 //! Invariants: a row, its index entries, its version and its entry in the log are written in one commit, under the row's lock; a clock is raised in the commit that
 //! brings the last of the changes which it covers. Whoever merges, forgets or clears does so alone: the standing has no lock.
 
+mod base;
 mod forget;
 mod merge;
 mod requests;
 mod send;
+mod trust;
 mod write;
 
 pub use send::Transfer;
@@ -34,6 +38,8 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 const ROWS: u16 = 0;
+const BASE_CHECKED: u16 = 0xFFF9;
+const TRUST: u16 = 0xFFFA;
 const SHAPE: u16 = 0xFFFB;
 const VERSIONS: u16 = 0xFFFC;
 const TOMBSTONES: u16 = 0xFFFD;
@@ -61,6 +67,8 @@ pub struct LeaderlessCopy {
     pub site: SiteId,
     /// Its fragment.
     pub fragment: u32,
+    /// Identifies the last time that the store was found blank or rolled back; 0 if it never was.
+    pub stale_mark: u64,
 }
 
 impl LeaderlessCopy {
@@ -89,15 +97,39 @@ impl LeaderlessCopy {
 
     fn check_shape(&self, view: &View, other: Shape) -> Result<()> {
         let own = Shape::of(self.codec.table());
-        let stored = view.get(&self.key(SHAPE, &[]))?.map(|stored| decode(stored.payload())).transpose()?;
-        if other == own && stored.is_none_or(|stored: Shape| stored == own) {
+        let stored = view.get(&self.key(SHAPE, &[]))?.map(|stored| decode::<Shape>(stored.payload())).transpose()?;
+        let fits = match stored {
+            // A replica that was restored has missed later changes. Whatever makes it whole again deletes the record.
+            Some(stored) if stored != own => stored.precedes(own) && self.standing_in(view)?.role == Role::Void,
+            _ => true,
+        };
+        if other == own && fits {
             return Ok(());
         }
         let message = format!("the definition of table \"{}\" is being changed", self.codec.table().name);
         Err(Error::new(ErrorKind::SerializationFailure, message))
     }
 
+    /// Deletes the record of a definition that was replaced after the store's backup was taken.
+    fn forget_old_shape(&self, txn: &Txn) -> Result<()> {
+        let key = self.key(SHAPE, &[]);
+        let stored = txn.latest(&self.space, &key)?.map(|stored| decode::<Shape>(stored.payload())).transpose()?;
+        if stored.is_some_and(|stored| stored.precedes(Shape::of(self.codec.table()))) {
+            txn.delete(&self.space, &key)?;
+        }
+        Ok(())
+    }
+
     fn standing_in(&self, view: &View) -> Result<Standing> {
+        let mut standing = self.recorded_standing(view)?;
+        if !self.is_trusted(|key| view.get(key))? && !self.is_outside() {
+            standing.role = Role::Void;
+        }
+        Ok(standing)
+    }
+
+    /// The standing without regard to the store's stale mark.
+    fn recorded_standing(&self, view: &View) -> Result<Standing> {
         let mut standing = stored_standing(view.get(&self.key(STANDING, &[]))?)?;
         let mut later = self.log(view, self.site, standing.clock.get(self.site) + 1, u64::MAX, true);
         if let Some((key, _)) = later.next().transpose()? {
@@ -117,9 +149,7 @@ impl LeaderlessCopy {
     fn writer(&self, txn: &Txn) -> Result<Writer> {
         let standing = stored_standing(txn.latest(&self.space, &self.key(STANDING, &[]))?)?;
         if standing.role == Role::Void {
-            let message =
-                format!("a copy of table \"{}\" has lost writes, and is being filled", self.codec.table().name);
-            return Err(Error::new(ErrorKind::SiteUnavailable, message));
+            return Err(self.stale_error());
         }
         Ok(Writer { site: self.site, now: wall_clock(), forgotten: standing.forgotten })
     }

@@ -5,12 +5,21 @@
 //!
 //! Invariant: a record is written, and its increments are taken back, under the lock of its id, and the latter in the commit that strikes them from it.
 
-use super::{Before, LeaderlessCopy, decode, encode, prefixed};
-use crate::kv::{LockMode, LockWait, Txn};
+use super::forget::REQUESTS_KEPT;
+use super::{Before, LeaderlessCopy, decode, encode, prefixed, wall_clock};
+use crate::kv::{LockMode, LockWait, Txn, TxnOptions};
+use crate::rows::key::after_prefix;
 use crate::rows::row::corrupt;
-use atoll_model::leaderless::{Dot, Increment, Kind, REQUEST_CONSTRAINT, Role};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::leaderless::{Dot, Increment, Kind, REQUEST_CONSTRAINT, RequestRecord, Role};
+use atoll_model::{Error, ErrorKind, Result, SiteId};
 use serde::{Deserialize, Serialize};
+use std::ops::Bound;
+
+/// The site in a record that a fragment has inherited in a split or a merge. No site has this id.
+const INHERITED: SiteId = SiteId(0);
+
+/// Records that are passed on at a time.
+const PAGE: usize = 8192;
 
 /// In the place of an index, for the locks on ids.
 const LOCKS: u16 = 0xFFFF;
@@ -38,6 +47,48 @@ fn id_key(id: &str) -> Result<Vec<u8>> {
 }
 
 impl LeaderlessCopy {
+    /// The next records of this fragment's requests after a key; none at the end. Expired records are left out, so
+    /// that repeated splits do not keep them forever.
+    ///
+    /// # Errors
+    /// Those of reading.
+    pub fn requests(&self, after: &[u8]) -> Result<Vec<RequestRecord>> {
+        let prefix = self.record_key(Kind::Request, &[]);
+        let (start, end) = (self.record_key(Kind::Request, after), after_prefix(prefix.clone()));
+        let (view, now) = (self.view(), wall_clock());
+        let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let mut entries = view.scan(Bound::Excluded(start.as_slice()), end, false);
+        let mut page = vec![];
+        while page.len() < PAGE
+            && let Some((key, stored)) = entries.next().transpose()?
+        {
+            if fragment_of(&key) != Some(self.fragment) {
+                continue;
+            }
+            let dot = decode::<Record>(stored.payload())?.dot;
+            let recorded_at = stored.timestamp().filter(|_| dot.site != INHERITED).unwrap_or(dot.stamp);
+            if recorded_at + REQUESTS_KEPT >= now {
+                page.push(RequestRecord { key: key[prefix.len()..].to_vec(), recorded_at });
+            }
+        }
+        Ok(page)
+    }
+
+    /// Durably records requests of another fragment as this fragment's, so that they also follow it when it moves.
+    ///
+    /// # Errors
+    /// Those of writing.
+    pub async fn inherit_requests(&self, records: &[RequestRecord]) -> Result<()> {
+        let txn = self.store.begin(TxnOptions::default());
+        for RequestRecord { key, recorded_at } in records {
+            let id = key.split_last_chunk::<BEHIND_ID>().ok_or_else(|| corrupt("key of a request"))?.0;
+            let key = [id, &self.fragment.to_be_bytes(), &INHERITED.0.to_be_bytes()].concat();
+            let record = Record { dot: Dot { stamp: *recorded_at, site: INHERITED }, increments: vec![] };
+            txn.put(&self.space, &self.record_key(Kind::Request, &key), &encode(&record)?)?;
+        }
+        txn.commit().await.map(drop)
+    }
+
     /// Makes sure that no other transaction has done a request at this site, and waits for one that is at it.
     pub(super) async fn claim_request(&self, txn: &Txn, wait: LockWait, id: &str) -> Result<()> {
         let key = id_key(id)?;
@@ -102,10 +153,13 @@ impl LeaderlessCopy {
 
     async fn take_back(&self, txn: &Txn, key: &[u8], increment: &Increment) -> Result<()> {
         let (rules, (mut version, old)) = (self.rules()?, self.version(txn, key)?);
-        let Some(row) = version.without(rules, increment) else { return Ok(()) };
-        version.write(rules, self.writer(txn)?, Some(row))?;
-        self.put_version(txn, key, Before::Row, &version, true)?;
-        self.show(txn, old, version.shown(rules)).await?;
+        let before = Before::of(&version, old.as_ref());
+        if !version.undo(rules, self.writer(txn)?, increment)? {
+            return Ok(());
+        }
+        let new = version.shown(rules);
+        self.put_version(txn, key, before, &version, new.is_some())?;
+        self.show(txn, old, new).await?;
         self.log_own(txn, Kind::Row, key)
     }
 

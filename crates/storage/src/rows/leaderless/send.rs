@@ -72,6 +72,17 @@ impl LeaderlessCopy {
         Ok(Some((head, Transfer { copy: self.clone(), view, keys, gathered: BTreeMap::new(), is_over: false })))
     }
 
+    /// Begins a transfer of all rows, even if the replica is void: for a fragment that has no good replica left.
+    ///
+    /// # Errors
+    /// Those of reading.
+    pub fn send_stale(&self) -> Result<(Head, Transfer)> {
+        let (view, shape) = (self.view(), Shape::of(self.codec.table()));
+        let head = Head { is_whole: true, standing: self.standing_in(&view)?, shape };
+        let keys = self.everything(&view);
+        Ok((head, Transfer { copy: self.clone(), view, keys, gathered: BTreeMap::new(), is_over: false }))
+    }
+
     fn logged(&self, view: &View, since: &Clock, until: &Clock) -> Keys {
         let of = |(origin, until): (SiteId, u64)| {
             self.log(view, origin, since.get(origin) + 1, until, false).map(move |entry| {

@@ -47,6 +47,7 @@ impl LeaderlessCopy {
     /// The same; `UniqueViolation` if the request was done; `SiteUnavailable` while the copy is void.
     pub async fn write(&self, txn: &Txn, wait: LockWait, changes: Vec<Change>, request: Option<&str>) -> Result<()> {
         self.lock_copy(txn, LockMode::Shared, wait).await?;
+        self.check_trusted(txn)?;
         if let Some(request) = request {
             self.claim_request(txn, wait, request).await?;
         }

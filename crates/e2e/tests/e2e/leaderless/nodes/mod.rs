@@ -6,6 +6,7 @@ mod copies;
 mod counter;
 mod cut;
 mod racing;
+mod retries;
 mod rounds;
 mod stories;
 mod workers;

@@ -1,0 +1,99 @@
+//! Undoing the increment of a request that two replicas have both executed.
+//!
+//! An undo is a write that lowers its site's share of a counter. It also leaves a *record* among its `taken` shares,
+//! under a site id that no site has: `began` is the undone write, `stamp` the undo, and `sum` the amount. Releases that
+//! know no such records pass them on and otherwise ignore them.
+//!
+//! Invariant: an undo never wins over a DELETE by itself, and an increment that a DELETE has removed is not subtracted
+//! a second time.
+
+use super::version::{Share, Treatment, Write, seen_by, total};
+use super::{Dot, Increment, Rules, Version, Writer};
+use crate::{Merge, Result, SiteId};
+
+/// Set in the site id of a record.
+const RECORD_BIT: u32 = 1 << 31;
+
+/// A record is kept in case a concurrent DELETE arrives: for this many microseconds, and this many for each row.
+const RECORD_TTL: u64 = 24 * 3600 * 1_000_000;
+const MAX_RECORDS: usize = 64;
+
+fn record_site(site: SiteId) -> SiteId {
+    SiteId(site.0 | RECORD_BIT)
+}
+
+impl Share {
+    /// Whether this is the record of an undo rather than a share.
+    pub(super) fn is_record(&self) -> bool {
+        self.began.site.0 & RECORD_BIT != 0
+    }
+
+    /// Whether this records the undo of an increment that a DELETE removed with `deleted`, unaware of the undo.
+    pub(super) fn undoes_part_of(&self, deleted: &Share) -> bool {
+        !deleted.is_record()
+            && self.column == deleted.column
+            && self.began.site == record_site(deleted.began.site)
+            && (self.began.stamp..self.stamp).contains(&deleted.stamp)
+    }
+}
+
+impl Write {
+    pub(super) fn is_undo(&self) -> bool {
+        let site = record_site(self.dot.site);
+        self.taken.iter().any(|record| record.began.site == site && record.stamp == self.dot.stamp)
+    }
+}
+
+/// Drops old records, except those on which a counter's value depends.
+pub(super) fn prune_records(taken: &mut Vec<Share>, now: u64) {
+    let is_idle = |record: &&Share| record.is_record() && !taken.iter().any(|share| record.undoes_part_of(share));
+    let mut idle: Vec<Share> = taken.iter().filter(is_idle).copied().collect();
+    idle.sort_by_key(|record| std::cmp::Reverse(record.stamp));
+    let fresh = idle.iter().take(MAX_RECORDS).take_while(|record| record.stamp + RECORD_TTL >= now).count();
+    taken.retain(|share| !idle[fresh..].contains(share));
+}
+
+impl Version {
+    /// Undoes an increment that the writer's site made. Returns false if the increment no longer counts.
+    ///
+    /// # Errors
+    /// As for [`Version::write`].
+    pub fn undo(&mut self, rules: Rules<'_>, writer: Writer, increment: &Increment) -> Result<bool> {
+        let Some(row) = self.without(rules, increment) else { return Ok(false) };
+        // Concurrent DELETEs are not overwritten: they take effect if the duplicate was all that kept the row.
+        let (deletions, replaced): (Vec<Write>, Vec<Write>) =
+            self.0.iter().cloned().partition(|write| write.row.is_none() && write.dot.site != writer.site);
+        let (dot, _) = self.write(rules, writer, Some(row))?;
+        let began = Dot { stamp: increment.stamp, site: record_site(writer.site) };
+        let undo = &mut self.0[0];
+        undo.saw = seen_by(&replaced, writer.site);
+        undo.taken.push(Share { column: increment.column, began, stamp: dot.stamp, sum: increment.by });
+        self.0.extend(deletions);
+        self.0.sort_by_key(|write| write.dot);
+        Ok(true)
+    }
+
+    /// Whether a write was a duplicate that has been undone.
+    pub(super) fn is_undone(&self, dot: Dot) -> bool {
+        let began = Dot { stamp: dot.stamp, site: record_site(dot.site) };
+        self.0.iter().flat_map(|write| &write.taken).any(|record| record.began == began)
+    }
+
+    /// Whether the row is deleted although undos are concurrent with its DELETEs. That is so if the undos carry
+    /// nothing but what a DELETE saw or a duplicate wrote.
+    pub(super) fn stays_deleted(&self, rules: Rules<'_>) -> bool {
+        let deletions = || self.0.iter().filter(|write| write.row.is_none());
+        let is_gone = |dot: Dot| self.is_undone(dot) || deletions().any(|deletion| deletion.saw(dot));
+        let is_empty_undo = |write: &Write| {
+            write.is_undo()
+                && is_gone(write.life)
+                && rules.treated(Treatment::Replaced).all(|(_, column)| is_gone(write.cell(column)))
+                && write.elements.iter().all(|element| is_gone(element.dot))
+        };
+        if deletions().next().is_none() || !self.0.iter().all(|write| write.row.is_none() || is_empty_undo(write)) {
+            return false;
+        }
+        let (counted, taken) = (self.shares(|write| &write.counted), self.shares(|write| &write.taken));
+        rules.treated(Treatment::Merged(Merge::Counter)).all(|(_, column)| total(column, &counted, &taken) == 0)
+    }
+}

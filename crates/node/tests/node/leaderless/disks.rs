@@ -1,0 +1,364 @@
+//! Lost and restored disks, before and after splits: three replicators with a store each, over an in-memory network.
+//!
+//! Invariant: while a good replica exists, no row is lost, and a replica that is marked stale returns all rows or an
+//! error. Without the mark, the other replicas notice the loss before a split or a merge can use the replica.
+
+use atoll_adapters::site::embedded::EmbeddedEngine;
+use atoll_adapters::transport::memory::Network;
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, FragmentId, NewColumn, NewFragmentation, NewIndex, NewTable, NodeId,
+    ParticipantId, Replication, Reshape, Result, Row, Site, SiteEngine, SiteId, SqlType, SuccessionStep, Table, Value,
+};
+use atoll_node::{Peers, Replicator};
+use atoll_ports::site::{BranchOptions, KeyRange, Replica, RowChange, ScanRequest};
+use atoll_ports::transport::{Answerers, Service};
+use atoll_storage::{Store, StoreOptions, TxnOptions};
+use futures::TryStreamExt as _;
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const NODES: usize = 3;
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The keys and values of a node's site. An empty one is a blank disk.
+type Backup = Vec<(Vec<u8>, Vec<u8>)>;
+
+struct Node {
+    engine: Arc<EmbeddedEngine>,
+    replicator: Arc<Replicator>,
+}
+
+struct Cluster {
+    network: Network,
+    catalog: Arc<Catalog>,
+    sites: Vec<SiteId>,
+    nodes: Vec<Node>,
+    /// The table should have the keys below this.
+    rows: i64,
+    directories: Vec<tempfile::TempDir>,
+}
+
+fn node_id(at: usize) -> NodeId {
+    NodeId(at as u16 + 1)
+}
+
+fn row(key: i64) -> Row {
+    vec![Value::Int8(key), Value::Int8(-key)]
+}
+
+/// Table `t (k, v)` with two fragments, each at all nodes.
+fn catalog() -> Result<Catalog> {
+    let mut catalog = Catalog::initial();
+    let sites: Vec<String> = (0..NODES).map(|at| format!("node{}", node_id(at))).collect();
+    for (at, name) in sites.iter().cloned().enumerate() {
+        let options = [(Site::NODE.to_owned(), node_id(at).to_string())].into();
+        catalog = catalog.apply(&CatalogCommand::CreateSite { name, engine: SiteEngine::Embedded, options })?;
+    }
+    let column = |name: &str| {
+        let (name, missing) = (name.to_owned(), Value::Null);
+        NewColumn { name, ty: SqlType::Int8, not_null: true, default: None, missing, identity: None, merge: None }
+    };
+    let new = NewTable {
+        primary_key: Some((None, vec!["k".into()])),
+        fragmentation: NewFragmentation::Hash(vec!["k".into()]),
+        sites,
+        fragments: Some(2),
+        replicas: NODES as u32,
+        replication: Replication::Leaderless(Box::default()),
+        ..NewTable::new("t", vec![column("k"), column("v")])
+    };
+    catalog.apply(&CatalogCommand::CreateTable(Box::new(new)))
+}
+
+fn table_of(catalog: &Catalog) -> Arc<Table> {
+    catalog.table("t").expect("the table is never dropped").clone()
+}
+
+/// Repeats an operation while it fails because a replica is stale, or is still believed to be down.
+async fn retried<T>(operation: impl AsyncFn() -> Result<T>) -> Result<T> {
+    let began = Instant::now();
+    loop {
+        match operation().await {
+            Err(error) if error.kind() == ErrorKind::SiteUnavailable && began.elapsed() < TIMEOUT => {}
+            outcome => return outcome,
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+impl Cluster {
+    async fn new() -> Result<Cluster> {
+        let catalog = Arc::new(catalog()?);
+        let sites = catalog.sites.values().filter(|site| site.node().is_some()).map(|site| site.id).collect();
+        let mut cluster =
+            Cluster { network: Network::default(), catalog, sites, nodes: vec![], rows: 0, directories: vec![] };
+        for at in 0..NODES {
+            let node = cluster.launch(at, &Backup::new(), false).await?;
+            cluster.nodes.push(node);
+        }
+        Ok(cluster)
+    }
+
+    async fn launch(&mut self, at: usize, backup: &Backup, is_marked: bool) -> Result<Node> {
+        let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+        let directory = directory.map_err(|error| Error::internal(error.to_string()))?;
+        let store = Store::open(directory.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
+        self.directories.push(directory);
+        let space = store.space(&self.sites[at].to_string())?;
+        let txn = store.begin(TxnOptions::default());
+        backup.iter().try_for_each(|(key, value)| txn.put(&space, key, value))?;
+        txn.commit().await?;
+        let engine = EmbeddedEngine::new(Arc::new(store), ParticipantId(0), 0)?;
+        if is_marked {
+            engine.mark_leaderless_replicas_stale().await?;
+        }
+        let (me, address) = (node_id(at), node_id(at).to_string());
+        let transport = self.network.of(me, &address);
+        let peers = Peers { me, transport, address: Box::new(|node: NodeId| Some(node.to_string())) };
+        let replicator = Replicator::new(engine.clone(), Some(peers));
+        self.network.listen(&address, Answerers::default().with(Service::Leaderless, replicator.clone()));
+        replicator.follow(&self.catalog);
+        Ok(Node { engine, replicator })
+    }
+
+    /// Takes a node off the network. Its store can still be written and backed up.
+    fn stop(&self, at: usize) {
+        self.nodes[at].replicator.stop();
+        self.network.kill(&node_id(at).to_string());
+    }
+
+    /// Starts a stopped node from a backup. `is_marked`: the cluster has noticed that, and marks its replicas stale.
+    async fn restore(&mut self, at: usize, backup: &Backup, is_marked: bool) -> Result<()> {
+        let node = self.launch(at, backup, is_marked).await?;
+        self.nodes[at] = node;
+        Ok(())
+    }
+
+    fn backup(&self, at: usize) -> Result<Backup> {
+        let store = self.nodes[at].engine.store();
+        let (space, txn) = (store.space(&self.sites[at].to_string())?, store.begin(TxnOptions::default()));
+        let entries = txn.scan(&space, Bound::Unbounded, Bound::Unbounded, false);
+        entries.map(|entry| entry.map(|(key, stored)| (key.to_vec(), stored.payload().to_vec()))).collect()
+    }
+
+    fn replica(&self, at: usize, table: &Arc<Table>, fragment: FragmentId) -> Replica {
+        Replica { site: self.sites[at], fragment, table: table.clone() }
+    }
+
+    fn replica_of_key(&self, at: usize, key: i64) -> Replica {
+        let table = table_of(&self.catalog);
+        let position = table.place_key(&[&Value::Int8(key)]).expect("hash fragments take every key");
+        self.replica(at, &table, table.fragments[position].id)
+    }
+
+    async fn insert(&mut self, at: usize, count: i64) -> Result<()> {
+        let branch = self.nodes[at].engine.site(self.sites[at])?.begin(BranchOptions::default()).await?;
+        for key in self.rows..self.rows + count {
+            branch.apply(&self.replica_of_key(at, key), vec![RowChange::Insert(row(key))]).await?;
+        }
+        self.rows += count;
+        branch.commit().await.map(drop)
+    }
+
+    async fn rows_at(&self, at: usize) -> Result<Vec<Row>> {
+        let branch = self.nodes[at].engine.site(self.sites[at])?.begin(BranchOptions::default()).await?;
+        let mut rows = vec![];
+        for key in 0..self.rows {
+            rows.extend(branch.get(&self.replica_of_key(at, key), &[Value::Int8(key)]).await?);
+        }
+        Ok(rows)
+    }
+
+    async fn assert_complete(&self, context: &str) -> Result<()> {
+        for at in 0..NODES {
+            assert_eq!(self.rows_at(at).await?.len() as i64, self.rows, "{context}: rows at node {}", node_id(at));
+        }
+        Ok(())
+    }
+
+    /// Waits until all replicas count as identical, as every change of the table's definition does first.
+    async fn settle(&self, at: usize) -> Result<()> {
+        let table = table_of(&self.catalog);
+        for fragment in &table.fragments {
+            retried(async || self.nodes[at].replicator.settle(fragment.id, &self.sites).await).await?;
+        }
+        Ok(())
+    }
+
+    fn publish(&mut self, catalog: Catalog) {
+        self.catalog = Arc::new(catalog);
+        self.nodes.iter().for_each(|node| node.replicator.follow(&self.catalog));
+    }
+
+    /// Splits or merges as a transaction does, with one node's replicas as the source. Returns the new names.
+    async fn reshape(&mut self, source: usize, reshape: Reshape) -> Result<Vec<String>> {
+        self.settle(source).await?;
+        let command = |step| CatalogCommand::Succession { table: "t".to_owned(), step };
+        let begun = self.catalog.apply(&command(SuccessionStep::Begin { reshape, by_load: false, down: vec![] }))?;
+        let (table, rows) = (table_of(&begun), self.rows_at(source).await?);
+        let plain = Arc::new(Table { replication: Replication::All, ..(*table).clone() });
+        let is_moved = |row: &&Row| table.place_key(&[&row[0]]).is_some_and(|at| table.sources().contains(&at));
+        for at in 0..NODES {
+            let branch = self.nodes[at].engine.site(self.sites[at])?.begin(BranchOptions::default()).await?;
+            for (position, heir) in table.heirs().iter().enumerate() {
+                branch.define(&self.replica(at, &table, heir.id), None).await?;
+                let own = rows.iter().filter(is_moved).filter(|row| table.heir_of(row) == Some(position));
+                branch.apply(&self.replica(at, &plain, heir.id), own.cloned().map(RowChange::Insert).collect()).await?;
+            }
+            branch.commit().await?;
+        }
+        self.publish(begun.apply(&command(SuccessionStep::Switch))?);
+        Ok(table.heirs().iter().map(|heir| heir.name.clone()).collect())
+    }
+
+    async fn split(&mut self, source: usize) -> Result<Vec<String>> {
+        let fragment = table_of(&self.catalog).fragments[0].name.clone();
+        self.reshape(source, Reshape::Split { fragment, at: None }).await
+    }
+
+    /// Accepts the loss of every fragment, and returns for how many that was necessary.
+    async fn accept_loss(&self) -> Result<usize> {
+        let (table, mut accepted) = (table_of(&self.catalog), 0);
+        for fragment in &table.fragments {
+            accepted += usize::from(retried(async || self.nodes[0].replicator.accept_loss(fragment.id).await).await?);
+        }
+        Ok(accepted)
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        (0..self.nodes.len()).for_each(|at| self.stop(at));
+    }
+}
+
+/// The low bits of the seed enumerate the scenarios; the rest is random.
+async fn lose_a_disk(seed: u64) -> Result<()> {
+    let (is_split_first, is_blank, is_marked) = (seed & 1 == 0, seed & 2 == 0, seed & 4 == 0);
+    let (mut rng, mut cluster) = (StdRng::seed_from_u64(seed), Cluster::new().await?);
+    let (victim, context) = (rng.random_range(0..NODES), format!("seed {seed}"));
+    let (mut backups, mut heirs) = (vec![], vec![]);
+    for round in 0..3 {
+        cluster.insert(rng.random_range(0..NODES), rng.random_range(10..30)).await?;
+        cluster.settle(rng.random_range(0..NODES)).await?;
+        backups.push(cluster.backup(victim)?);
+        if is_split_first && heirs.is_empty() && (round == 2 || rng.random_bool(0.3)) {
+            heirs = cluster.split(rng.random_range(0..NODES)).await?;
+        }
+    }
+    let backup = if is_blank { Backup::new() } else { backups.swap_remove(rng.random_range(0..backups.len())) };
+    cluster.stop(victim);
+    cluster.insert((victim + 1) % NODES, rng.random_range(0..5)).await?;
+    cluster.restore(victim, &backup, is_marked).await?;
+    if is_marked && let Ok(rows) = cluster.rows_at(victim).await {
+        assert_eq!(rows.len() as i64, cluster.rows, "{context}: a stale replica has served");
+    }
+    if heirs.is_empty() {
+        heirs = cluster.split(victim).await?;
+        cluster.assert_complete(&context).await?;
+    }
+    cluster.reshape(victim, Reshape::Merge(heirs[0].clone(), heirs[1].clone())).await?;
+    cluster.assert_complete(&context).await?;
+    cluster.insert(victim, 5).await?;
+    cluster.settle(victim).await?;
+    cluster.assert_complete(&context).await
+}
+
+#[tokio::test]
+async fn a_lost_or_restored_disk_loses_no_row_before_or_after_a_split() {
+    let seeds: u64 = std::env::var("ATOLL_LEADERLESS_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(8);
+    for seed in 0..seeds {
+        lose_a_disk(seed).await.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    }
+}
+
+#[tokio::test]
+async fn a_restored_replica_keeps_the_writes_that_only_it_has() -> Result<()> {
+    let mut cluster = Cluster::new().await?;
+    cluster.insert(2, 10).await?;
+    cluster.settle(0).await?;
+    cluster.stop(2);
+    cluster.insert(2, 10).await?;
+    let backup = cluster.backup(2)?;
+    cluster.insert(0, 10).await?;
+    cluster.restore(2, &backup, true).await?;
+    cluster.settle(0).await?;
+    cluster.assert_complete("after the restore").await
+}
+
+#[tokio::test]
+async fn a_replica_from_before_a_change_of_the_definition_is_rebuilt() -> Result<()> {
+    let mut cluster = Cluster::new().await?;
+    cluster.insert(0, 10).await?;
+    let mut backups = vec![];
+    for column in ["k", "v"] {
+        cluster.settle(0).await?;
+        backups.push(cluster.backup(2)?);
+        let before = table_of(&cluster.catalog);
+        let index = NewIndex { name: None, columns: vec![column.into()], unique: false, constraint: false };
+        let next = cluster.catalog.apply(&CatalogCommand::CreateIndex { table: "t".to_owned(), index })?;
+        let table = table_of(&next);
+        for at in 0..NODES {
+            let branch = cluster.nodes[at].engine.site(cluster.sites[at])?.begin(BranchOptions::default()).await?;
+            for fragment in &table.fragments {
+                let replica = cluster.replica(at, &table, fragment.id);
+                branch.define(&replica, Some(&*before)).await?;
+                branch.build_index(&replica, table.indexes[before.indexes.len()].id).await?;
+            }
+            branch.commit().await?;
+        }
+        cluster.publish(next);
+    }
+    // First from a good replica, then by accepting the loss.
+    for lost in [2..NODES, 0..NODES] {
+        lost.clone().for_each(|at| cluster.stop(at));
+        for at in lost {
+            let backup = if at == 2 { backups[1].clone() } else { Backup::new() };
+            cluster.restore(at, &backup, true).await?;
+        }
+        cluster.accept_loss().await?;
+        cluster.settle(0).await?;
+        let (table, mut indexed) = (table_of(&cluster.catalog), 0);
+        let branch = cluster.nodes[2].engine.site(cluster.sites[2])?.begin(BranchOptions::default()).await?;
+        for fragment in &table.fragments {
+            let (index, range) = (Some(table.indexes[1].id), KeyRange::ALL);
+            let request = ScanRequest { columns: vec![0], index, range, reverse: false, limit: None, batch_size: 64 };
+            let batches: Vec<_> = branch.scan(&cluster.replica(2, &table, fragment.id), request)?.try_collect().await?;
+            indexed += batches.iter().map(|batch| batch.num_rows()).sum::<usize>();
+        }
+        assert_eq!(indexed, 10);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn without_a_good_replica_nothing_serves_until_the_loss_is_accepted() -> Result<()> {
+    let mut cluster = Cluster::new().await?;
+    cluster.insert(2, 20).await?;
+    cluster.split(0).await?;
+    cluster.settle(0).await?;
+    assert_eq!(cluster.accept_loss().await?, 0, "all replicas are good");
+    (0..NODES).for_each(|at| cluster.stop(at));
+    for at in 0..2 {
+        cluster.insert(at, 10).await?;
+        let backup = cluster.backup(at)?;
+        cluster.restore(at, &backup, true).await?;
+    }
+    let table = table_of(&cluster.catalog);
+    let first = &table.fragments[0];
+    let error = cluster.nodes[0].replicator.accept_loss(first.id).await.expect_err("node 3 might be good");
+    assert!(error.message().contains(&first.name), "{error}");
+
+    cluster.restore(2, &Backup::new(), true).await?;
+    for at in 0..NODES {
+        let error = cluster.rows_at(at).await.expect_err("the replica is stale");
+        assert!(table.fragments.iter().any(|fragment| error.message().contains(&fragment.name)), "{error}");
+        assert!(cluster.nodes[at].replicator.settle(first.id, &cluster.sites).await.is_err());
+    }
+    assert_eq!(cluster.accept_loss().await?, table.fragments.len());
+    cluster.settle(0).await?;
+    cluster.assert_complete("after accepting the loss").await
+}
