@@ -29,7 +29,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Name of the key space of the node's own values.
@@ -46,6 +46,8 @@ pub struct EmbeddedEngine {
     codecs: RwLock<HashMap<RelationId, Arc<TableCodec>>>,
     /// The sites behave as if they were down.
     is_offline: AtomicBool,
+    /// See [`EmbeddedEngine::mark_leaderless_replicas_stale`].
+    stale_mark: AtomicU64,
 }
 
 impl EmbeddedEngine {
@@ -55,6 +57,7 @@ impl EmbeddedEngine {
     /// Those of files.
     pub fn new(store: Arc<Store>, participant: ParticipantId, column_cache: u64) -> Result<Arc<Self>> {
         let meta = store.space(META)?;
+        let stale_mark = AtomicU64::new(leaderless::stored_stale_mark(&store, &meta)?);
         Ok(Arc::new(EmbeddedEngine {
             store,
             participant,
@@ -63,6 +66,7 @@ impl EmbeddedEngine {
             spaces: RwLock::default(),
             codecs: RwLock::default(),
             is_offline: AtomicBool::new(false),
+            stale_mark,
         }))
     }
 
@@ -246,6 +250,18 @@ impl EmbeddedBranch {
         Ok((self.engine.space(replica.site)?, self.engine.codec(&replica.table)?))
     }
 
+    /// As `at`, for reading the snapshot.
+    fn readable(&self, replica: &Replica) -> Result<(Arc<Space>, Arc<TableCodec>)> {
+        self.engine.suspect_copy(replica)?.map_or(Ok(()), |copy| copy.check_snapshot_trusted(&self.txn))?;
+        self.at(replica)
+    }
+
+    /// As `at`, for locking the newest rows.
+    fn lockable(&self, replica: &Replica) -> Result<(Arc<Space>, Arc<TableCodec>)> {
+        self.engine.suspect_copy(replica)?.map_or(Ok(()), |copy| copy.check_trusted(&self.txn))?;
+        self.at(replica)
+    }
+
     async fn write(&self, at: &Replica, changes: Vec<RowChange>, request: Option<&str>) -> Result<()> {
         let changes: Vec<Change> = changes
             .into_iter()
@@ -313,12 +329,12 @@ impl Branch for EmbeddedBranch {
         if at.fragment == RESTORE_COUNT {
             return Ok(self.engine.restore_count(&self.txn)?.map(|count| vec![Value::Int8(count)]));
         }
-        let (space, codec) = self.at(at)?;
+        let (space, codec) = self.readable(at)?;
         codec.get(&self.txn, &space, at.fragment.0, key)
     }
 
     fn scan(&self, at: &Replica, request: ScanRequest) -> Result<BatchStream> {
-        let (space, codec) = self.at(at)?;
+        let (space, codec) = self.readable(at)?;
         let plan = ScanPlan {
             columns: request.columns,
             index: request.index.map_or(0, |IndexId(id)| id),
@@ -340,7 +356,7 @@ impl Branch for EmbeddedBranch {
         strength: LockMode,
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
-        let (space, codec) = self.at(at)?;
+        let (space, codec) = self.lockable(at)?;
         let patience = if wait == LockWait::Wait { self.wait } else { kv::LockWait::Never };
         let found = codec.lock_rows(self.with(&space, at, patience), keys, mode(strength)).await?;
         if wait == LockWait::NoWait && found.iter().any(|row| !row.locked) {
@@ -356,7 +372,7 @@ impl Branch for EmbeddedBranch {
         values: &[Value],
         strength: LockMode,
     ) -> Result<Option<Row>> {
-        let (space, codec) = self.at(at)?;
+        let (space, codec) = self.lockable(at)?;
         let index = index.map_or(0, |IndexId(id)| id);
         codec.find_unique(self.with(&space, at, self.wait), index, values, mode(strength)).await
     }
@@ -377,6 +393,9 @@ impl Branch for EmbeddedBranch {
     async fn define(&self, at: &Replica, before: Option<&Table>) -> Result<()> {
         if let Some(before) = before.filter(|_| at.table.leaderless().is_some()) {
             return self.noting_failure(self.engine.copy(at)?.redefine(&self.txn, self.wait, before).await);
+        }
+        if let Some(copy) = self.engine.suspect_copy(at)? {
+            return self.noting_failure(copy.create(&self.txn, self.wait).await);
         }
         // A stored row says itself which columns it has, and a fragment's key space needs no creation.
         Ok(())

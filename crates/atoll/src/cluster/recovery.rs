@@ -37,6 +37,7 @@ pub(super) async fn begin_run(
         is_new = catalog.is_none_or(|catalog| catalog.sites.values().all(|site| site.node() != Some(me)));
         if !is_new {
             engine.mark_group_members_stale().await?;
+            engine.mark_leaderless_replicas_stale().await?;
         }
     }
     let run = marks.begin_run(cluster, consensus.applied_index()).await?;

@@ -3,10 +3,10 @@
 //! Invariant: only ACCEPT DATA LOSS puts a replica that may lack committed rows back into service.
 
 use super::{aside, orders, patience};
-use crate::groups;
 use crate::node::Node;
 use crate::term::Question;
 use crate::transaction::columns_of;
+use crate::{groups, leaderless};
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, SiteId, Table};
 use atoll_ports::cluster::Cluster as _;
 use atoll_ports::repair::{LossScope, Repair};
@@ -44,7 +44,9 @@ pub(crate) async fn repair(node: &Arc<Node>, repair: Repair) -> Result<Vec<Strin
     match repair {
         Repair::Rebuild { table, fragment, site, wait } => {
             let (table, at) = catalog.fragment_named(table.as_deref(), &fragment)?;
-            rebuild(node, catalog.root_of(table), at, site_named(&catalog, &site)?, wait).await?;
+            // Co-located replicas catch up together, but each leaderless one is rebuilt by itself.
+            let table = if table.leaderless().is_some() { table } else { catalog.root_of(table) };
+            rebuild(node, table, at, site_named(&catalog, &site)?, wait).await?;
             Ok(vec![])
         }
         Repair::AcceptLoss(scope) => accept_losses(node, &catalog, &scope).await,
@@ -55,7 +57,7 @@ async fn rebuild(node: &Arc<Node>, table: &Arc<Table>, at: usize, site: SiteId, 
     let fragment = &table.fragments[at];
     let catalog = node.catalog();
     if table.leaderless().is_some() {
-        return Err(Error::internal("LEADERLESS"));
+        return leaderless::rebuild_replica(node, table, at, site, wait).await;
     }
     let has_member = |copy: &&SiteId| catalog.is_group(**copy) && catalog.stored_at(**copy).contains(&site);
     if let Some(group) = fragment.replicas.iter().find(has_member) {
@@ -109,6 +111,9 @@ async fn accept_losses(node: &Arc<Node>, catalog: &Catalog, scope: &LossScope) -
 async fn accept_loss(node: &Arc<Node>, table: &Arc<Table>, at: usize, keep: Option<SiteId>) -> Result<Option<String>> {
     let fragment = &table.fragments[at];
     let subject = format!("fragment \"{}\" of table \"{}\"", fragment.name, table.name);
+    if leaderless::accept_loss(node, table, fragment.id).await? {
+        return Ok(Some(format!("{subject} serves again with the rows of all its replicas")));
+    }
     // The loss may just have been accepted together with that of a co-located fragment.
     let catalog = node.catalog();
     let Some((table, at)) = catalog.fragment_by_id(fragment.id).filter(|(table, at)| table.fragments[*at].lost) else {

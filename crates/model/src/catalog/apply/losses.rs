@@ -29,6 +29,23 @@ impl Table {
             ))
             .table(table))
     }
+
+    /// Checks that a fragment has a serving replica on a site, and another one to rebuild it from.
+    ///
+    /// # Errors
+    /// `NotInPrerequisiteState`; `DataCorrupted`: the fragment is lost.
+    pub fn check_may_rebuild(&self, fragment: &Fragment, site: SiteId, site_name: &str) -> Result<()> {
+        self.check_not_lost(fragment)?;
+        let name = &fragment.name;
+        if !fragment.replicas.contains(&site) {
+            return Err(state(format!("fragment \"{name}\" has no serving replica on site \"{site_name}\""))
+                .hint("atoll.replicas lists the replicas. One that does not serve is already being rebuilt."));
+        }
+        if fragment.replicas.len() == 1 {
+            return Err(state(format!("fragment \"{name}\" has no other serving replica to rebuild from")));
+        }
+        Ok(())
+    }
 }
 
 impl Catalog {
@@ -55,16 +72,8 @@ impl Catalog {
 
     pub(super) fn rebuild_copy(&mut self, table: &str, fragment: &str, site: &str) -> Result<()> {
         let (found, at) = self.fragment_named(Some(table), fragment)?;
-        let (id, replicas) = (found.id, &found.fragments[at].replicas);
-        let (damaged, since) = (self.site_named(site)?, self.next_version());
-        found.check_not_lost(&found.fragments[at])?;
-        if !replicas.contains(&damaged) {
-            return Err(state(format!("fragment \"{fragment}\" has no serving replica on site \"{site}\""))
-                .hint("atoll.replicas lists the replicas. One that does not serve is already being rebuilt."));
-        }
-        if replicas.len() == 1 {
-            return Err(state(format!("fragment \"{fragment}\" has no other serving replica to rebuild from")));
-        }
+        let (id, damaged, since) = (found.id, self.site_named(site)?, self.next_version());
+        found.check_may_rebuild(&found.fragments[at], damaged, site)?;
         self.change_together(id, at, |fragment| {
             mark_stale(fragment, damaged, since);
             Ok(())

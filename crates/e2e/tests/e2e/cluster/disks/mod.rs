@@ -170,6 +170,17 @@ fn a_fragment_without_a_good_replica_fails_until_the_loss_is_accepted() -> TestR
 }
 
 #[test]
+fn a_replica_of_every_kind_can_be_rebuilt() -> TestResult {
+    let cluster = cluster_with_tables();
+    let mut client = connect(cluster.node(2));
+    for (table, _) in TABLES {
+        run(&mut client, &format!("REBUILD FRAGMENT {table}_1 AT node3"));
+    }
+    expect_everywhere(&cluster, "600", "600")?;
+    wait_until_whole(&cluster)
+}
+
+#[test]
 fn a_stale_node_does_not_vote_while_the_node_with_its_commits_is_down() -> TestResult {
     let mut cluster = cluster_with_tables();
     cluster.stop(3)?;
