@@ -32,6 +32,11 @@ groups:
         annotations:
           summary: "member {{ $labels.member }} of replica group {{ $labels.group }} cannot apply the log"
           description: "The member cannot lead or serve reads. SELECT member, problem FROM atoll.group_members WHERE stuck shows the cause. If a row is too large, raise max_allowed_packet on that server. The member then catches up by itself."
+      - alert: AtollFragmentLost
+        expr: max by (table) (atoll_table_lost_fragments) > 0
+        annotations:
+          summary: "fragments of table {{ $labels.table }} have no up-to-date replica"
+          description: "A site came back empty or with older data. SELECT * FROM atoll.replicas WHERE state = 'lost' lists the fragments. Put the real data back if you have it, then run ACCEPT DATA LOSS FOR TABLE {{ $labels.table }}."
       - alert: AtollGroupAtRisk
         expr: max by (group) (atoll_group_spare_members) == 0
         for: 5m

@@ -3,6 +3,7 @@
 //! Invariant: the gauges of the store do not depend on the cluster. A node whose disk is full may have left it.
 
 use atoll_front::TableMetrics;
+use atoll_model::Table;
 use atoll_ports::cluster::Cluster;
 use atoll_storage::Store;
 use metrics::{Unit, describe_gauge, gauge};
@@ -44,10 +45,20 @@ fn sample(store: &Store) {
 /// The estimated sizes of the tables. This does not wait for other nodes or databases: it uses their last estimates.
 pub fn tables(cluster: &dyn Cluster) -> Vec<TableMetrics> {
     let catalog = cluster.catalog();
-    let tables = catalog.tables.values().take(MAX_TABLES).map(|table| {
+    let lost = |table: &Table| table.fragments.iter().filter(|fragment| fragment.lost).count();
+    let mut tables: Vec<_> = catalog.tables.values().collect();
+    // The limit must not hide a table from the alert.
+    tables.sort_by_key(|table| lost(table) == 0);
+    let tables = tables.into_iter().take(MAX_TABLES).map(|table| {
         let sizes = table.fragments.iter().map(|fragment| cluster.statistics(table, fragment.id));
         let (rows, bytes) = sizes.fold((0, 0), |(rows, bytes), size| (rows + size.rows, bytes + size.bytes));
-        TableMetrics { name: table.name.clone(), rows, bytes, fragments: table.fragments.len() }
+        TableMetrics {
+            name: table.name.clone(),
+            rows,
+            bytes,
+            fragments: table.fragments.len(),
+            lost_fragments: lost(table),
+        }
     });
     tables.collect()
 }

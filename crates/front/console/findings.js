@@ -26,6 +26,11 @@ function* ofSites({ nodes, sites, copies, members }) {
     const { isHarmful, words } = without((site) => site.name === member, sites, copies, members);
     yield { level: isHarmful ? 'bad' : 'warn', title: `Member ${member} of ${group_name} is down`, words: `${words} ${problem ?? ''}`, link: ['cluster', 'See the group'] };
   }
+  const lost = copies.filter((copy) => copy.state === 'lost');
+  if (lost.length) {
+    const words = `Statements that use ${listed(lost.map((copy) => copy.fragment))} fail. Start the node with its real data directory if you have it, then run ACCEPT DATA LOSS.`;
+    yield { level: 'bad', title: `${counted(lost.length, 'fragment has', 'fragments have')} no up-to-date replica`, words, link: ['map', 'See which'] };
+  }
   const behind = copies.filter((copy) => copy.state === 'behind');
   if (behind.length) {
     const words = `Writes have gone on without ${listed([...new Set(behind.map((copy) => copy.site))])}. Nothing is read there before it has caught up.`;

@@ -15,12 +15,15 @@ pub struct TableMetrics {
     pub bytes: u64,
     /// The number of fragments.
     pub fragments: usize,
+    /// The number of fragments without an up-to-date replica.
+    pub lost_fragments: usize,
 }
 
-const METRICS: [Metric<TableMetrics>; 3] = [
+const METRICS: [Metric<TableMetrics>; 4] = [
     ("atoll_table_rows", "Estimated rows of a table, without replicas", |table| Some(table.rows as f64)),
     ("atoll_table_bytes", "Estimated bytes of a table, without replicas", |table| Some(table.bytes as f64)),
     ("atoll_table_fragments", "Fragments of a table", |table| Some(table.fragments as f64)),
+    ("atoll_table_lost_fragments", "Fragments without an up-to-date replica", |t| Some(t.lost_fragments as f64)),
 ];
 
 /// Appends the series in Prometheus' text format.
