@@ -4,7 +4,7 @@
 
 use crate::encode::{Format, PG_EPOCH_DAYS, PG_EPOCH_MICROS};
 use atoll_model::text::{self, Inet, Interval};
-use atoll_model::{Error, ErrorKind, Result, SqlType, UNCONSTRAINED_SCALE, Value, Zone};
+use atoll_model::{Error, ErrorKind, Result, SqlType, TextBudget, Value, Zone};
 
 /// Deepest nesting of arrays, as in PostgreSQL.
 const MAX_DIMENSIONS: usize = 6;
@@ -28,7 +28,28 @@ pub(crate) fn is_foreign(oid: u32) -> bool {
     !matches!(oid, 0 | 142 | 705) && declared_type(oid).is_none()
 }
 
-/// Decodes a parameter of a session in this time zone. `None` is NULL.
+/// How a `numeric` without a declared scale is read.
+#[derive(Clone, Copy)]
+enum Scale {
+    /// With the scale that such a column stores.
+    Stored,
+    /// With all its digits.
+    Exact,
+}
+
+/// Decodes a statement's parameter: see [`text::parse_parameter`].
+///
+/// # Errors
+/// As [`decode`].
+pub(crate) fn decode_parameter(ty: &SqlType, format: Format, bytes: Option<&[u8]>, zone: &Zone) -> Result<Value> {
+    let Some(bytes) = bytes else { return Ok(Value::Null) };
+    match format {
+        Format::Text => text::parse_parameter(ty, utf8(bytes)?, zone),
+        Format::Binary => binary(ty, bytes, Scale::Exact),
+    }
+}
+
+/// Decodes a column's value for a session in this time zone. `None` is NULL.
 ///
 /// # Errors
 /// 22021, 22P02, 22P03 and what the type's text form gives.
@@ -36,7 +57,7 @@ pub(crate) fn decode(ty: &SqlType, format: Format, bytes: Option<&[u8]>, zone: &
     let Some(bytes) = bytes else { return Ok(Value::Null) };
     match format {
         Format::Text => text::parse_in(ty, utf8(bytes)?, zone),
-        Format::Binary => binary(ty, bytes),
+        Format::Binary => binary(ty, bytes, Scale::Stored),
     }
 }
 
@@ -69,7 +90,7 @@ fn integer(ty: &SqlType, bytes: &[u8]) -> Result<i64> {
     })
 }
 
-fn binary(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
+fn binary(ty: &SqlType, bytes: &[u8], scale: Scale) -> Result<Value> {
     let out_of_range = |_| Error::new(ErrorKind::NumericOutOfRange, format!("{ty} out of range"));
     let datetime = || Error::new(ErrorKind::DatetimeOverflow, format!("{ty} out of range"));
     Ok(match ty {
@@ -81,7 +102,7 @@ fn binary(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
         SqlType::Float8 if bytes.len() == 4 => Value::Float8(f64::from(f32::from_be_bytes(fixed(ty, bytes)?))),
         SqlType::Float8 => Value::Float8(f64::from_be_bytes(fixed(ty, bytes)?)),
         SqlType::Numeric(limits) => {
-            let (unscaled, scale) = numeric(ty, bytes, *limits)?;
+            let (unscaled, scale) = numeric(ty, bytes, *limits, scale)?;
             Value::Numeric(unscaled, scale)
         }
         SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Json => text::parse(ty, utf8(bytes)?)?,
@@ -123,7 +144,7 @@ fn binary(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
             Some((1, body)) => text::parse(ty, utf8(body)?)?,
             _ => return Err(bad(ty)),
         },
-        SqlType::Array(_) => array(ty, bytes)?,
+        SqlType::Array(_) => array(ty, bytes, scale)?,
     })
 }
 
@@ -148,7 +169,7 @@ impl<'a> Fields<'a> {
 }
 
 /// Base-10000 digits to the scale of the type.
-fn numeric(ty: &SqlType, bytes: &[u8], limits: Option<(u8, i8)>) -> Result<(i128, i8)> {
+fn numeric(ty: &SqlType, bytes: &[u8], limits: Option<(u8, i8)>, scale: Scale) -> Result<(i128, i8)> {
     let mut fields = Fields { ty, rest: bytes };
     let digits = usize::try_from(fields.i16()?).map_err(|_| bad(ty))?;
     let weight = i32::from(fields.i16()?);
@@ -179,10 +200,13 @@ fn numeric(ty: &SqlType, bytes: &[u8], limits: Option<(u8, i8)>) -> Result<(i128
         literal.push_str(&format!("{group:04}"));
     }
     literal.push_str(&format!("e{}", (weight - digits as i32 + 1) * 4));
-    text::parse_numeric(&literal, limits).map(|(v, s)| (v, if limits.is_none() { UNCONSTRAINED_SCALE } else { s }))
+    match (limits, scale) {
+        (None, Scale::Exact) => text::parse_numeric_exact(&literal),
+        _ => text::parse_numeric(&literal, limits),
+    }
 }
 
-fn array(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
+fn array(ty: &SqlType, bytes: &[u8], scale: Scale) -> Result<Value> {
     let mut fields = Fields { ty, rest: bytes };
     let dimensions = usize::try_from(fields.i32()?).ok().filter(|n| *n <= MAX_DIMENSIONS).ok_or_else(|| bad(ty))?;
     let _has_nulls = fields.i32()?;
@@ -192,26 +216,28 @@ fn array(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
         shape.push(usize::try_from(fields.i32()?).map_err(|_| bad(ty))?);
         let _lower_bound = fields.i32()?;
     }
-    let value = if shape.is_empty() { Value::Array(Vec::new()) } else { elements(ty, &shape, &mut fields)? };
+    let value = if shape.is_empty() { Value::Array(Vec::new()) } else { elements(ty, &shape, &mut fields, scale)? };
     if fields.rest.is_empty() { Ok(value) } else { Err(bad(ty)) }
 }
 
-fn elements(ty: &SqlType, shape: &[usize], fields: &mut Fields<'_>) -> Result<Value> {
+fn elements(ty: &SqlType, shape: &[usize], fields: &mut Fields<'_>, scale: Scale) -> Result<Value> {
     let (SqlType::Array(item), Some((&len, inner))) = (ty, shape.split_first()) else { return Err(bad(ty)) };
     // Each element takes four bytes at least, except in an empty inner dimension.
     if inner.is_empty() && len > fields.rest.len() / 4 || inner.contains(&0) {
         return Err(bad(ty));
     }
     let mut values = Vec::with_capacity(len.min(fields.rest.len() / 4 + 1));
+    let mut budget = TextBudget::default();
     for _ in 0..len {
-        values.push(if inner.is_empty() {
+        let value = if inner.is_empty() {
             match fields.i32()? {
                 -1 => Value::Null,
-                n => binary(item, fields.take(usize::try_from(n).map_err(|_| bad(ty))?)?)?,
+                n => binary(item, fields.take(usize::try_from(n).map_err(|_| bad(ty))?)?, scale)?,
             }
         } else {
-            elements(item, inner, fields)?
-        });
+            elements(item, inner, fields, scale)?
+        };
+        values.push(budget.admit(value)?);
     }
     Ok(Value::Array(values))
 }
@@ -221,6 +247,7 @@ mod tests {
     use super::*;
     use crate::cells::Cell;
     use crate::encode::{write_binary, write_text};
+    use atoll_model::UNCONSTRAINED_SCALE;
     use proptest::prelude::*;
 
     fn scalar() -> impl Strategy<Value = (SqlType, Value)> {

@@ -6,7 +6,7 @@
 use crate::cells::{Cell, item_type};
 use crate::encode::write_text;
 use atoll_model::text;
-use atoll_model::{Error, ErrorKind, Result, SqlType, Value, Zone};
+use atoll_model::{Error, ErrorKind, Result, SqlType, TextBudget, Value, Zone};
 use serde_json::value::RawValue;
 
 /// Writes a value as JSON, for a session in this time zone.
@@ -98,12 +98,12 @@ impl Given {
             Given::Texts(texts) => match (ty, texts.as_slice()) {
                 // Several texts make an array, and so does one that is no array itself.
                 (SqlType::Array(item), [one]) if !one.starts_with('{') => {
-                    Ok(Value::Array(vec![text::parse_in(item, one, zone)?]))
+                    Ok(Value::Array(vec![text::parse_parameter(item, one, zone)?]))
                 }
-                (_, [one]) => text::parse_in(ty, one, zone),
-                (SqlType::Array(item), texts) => {
-                    Ok(Value::Array(texts.iter().map(|text| text::parse_in(item, text, zone)).collect::<Result<_>>()?))
-                }
+                (_, [one]) => text::parse_parameter(ty, one, zone),
+                (SqlType::Array(item), texts) => Ok(Value::Array(
+                    texts.iter().map(|text| text::parse_parameter(item, text, zone)).collect::<Result<_>>()?,
+                )),
                 _ => Err(Error::new(
                     ErrorKind::InvalidText,
                     format!("a parameter of type {ty} was given {} times", texts.len()),
@@ -121,11 +121,13 @@ fn parameter(ty: &SqlType, json: &RawValue, zone: &Zone) -> Result<Value> {
         (_, Some(b'n')) => Ok(Value::Null),
         (SqlType::Array(item), Some(b'[')) => {
             let items: Vec<Box<RawValue>> = serde_json::from_str(written).map_err(unreadable)?;
-            Ok(Value::Array(items.iter().map(|json| parameter(item, json, zone)).collect::<Result<_>>()?))
+            let mut budget = TextBudget::default();
+            let items = items.iter().map(|json| budget.admit(parameter(item, json, zone)?));
+            Ok(Value::Array(items.collect::<Result<_>>()?))
         }
         (_, Some(b'"')) => {
             let text: String = serde_json::from_str(written).map_err(unreadable)?;
-            text::parse_in(ty, &text, zone)
+            text::parse_parameter(ty, &text, zone)
         }
         (SqlType::Json | SqlType::Jsonb, _) => text::parse(ty, written),
         (_, Some(open @ (b'[' | b'{'))) => Err(Error::new(
@@ -135,7 +137,7 @@ fn parameter(ty: &SqlType, json: &RawValue, zone: &Zone) -> Result<Value> {
                 if *open == b'[' { "array" } else { "object" }
             ),
         )),
-        _ => text::parse(ty, written),
+        _ => text::parse_parameter(ty, written, &Zone::UTC),
     }
 }
 

@@ -334,7 +334,9 @@ async fn statements(
                 ));
             }
             let zone = session.zone();
-            let params = prepared.param_types.iter().zip(&step.params).map(|(ty, given)| given.value(ty, &zone));
+            let mut budget = atoll_model::TextBudget::default();
+            let given = prepared.param_types.iter().zip(&step.params);
+            let params = given.map(|(ty, given)| budget.admit(given.value(ty, &zone)?));
             let params = params.collect::<Result<Vec<Value>>>()?;
             let execution = session.execute(&prepared, params).await?;
             let (kind, next) = collect(execution, session.zone(), canceller, &queries.limits).await?;

@@ -11,7 +11,7 @@ use super::stop::Stop;
 use crate::encode::Format;
 use crate::metrics::Kind;
 use crate::params;
-use atoll_model::{Error, ErrorKind, SqlType, Value};
+use atoll_model::{Error, ErrorKind, SqlType, TextBudget, Value};
 use atoll_ports::session::{Execution, Prepared};
 use std::sync::Arc;
 use std::time::Instant;
@@ -162,6 +162,7 @@ impl Connection {
             .into());
         }
         let zone = self.session.zone();
+        let mut budget = TextBudget::default();
         let values: Result<Vec<Value>, Stop> = (bind.values.iter().zip(types).enumerate())
             .map(|(i, (bytes, ty))| {
                 let format = bind.formats.of(i);
@@ -171,7 +172,7 @@ impl Connection {
                     Err(Error::unsupported("binary values of this parameter's type are not supported")
                         .hint("Send them as text."))
                 } else {
-                    params::decode(ty, format, *bytes, &zone)
+                    params::decode_parameter(ty, format, *bytes, &zone).and_then(|value| budget.admit(value))
                 };
                 value.map_err(|error| Stop::Failed { error, context: Some(context(bind.portal, i)) })
             })

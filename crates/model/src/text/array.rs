@@ -4,7 +4,7 @@
 //! quote, backslash, comma or white space.
 
 use super::{excerpt, parse_in, to_text_in};
-use crate::{Error, ErrorKind, Result, SqlType, Value, Zone};
+use crate::{Error, ErrorKind, Result, SqlType, TextBudget, Value, Zone};
 
 /// Deepest nesting, as in PostgreSQL.
 const MAX_DEPTH: usize = 6;
@@ -18,7 +18,7 @@ fn malformed(text: &str, why: &str) -> Error {
 /// # Errors
 /// 22P02, and what reading an element gives.
 pub fn parse_array(item: &SqlType, text: &str, zone: &Zone) -> Result<Vec<Value>> {
-    let mut reader = Reader { text, rest: text.trim_ascii(), zone };
+    let mut reader = Reader { text, rest: text.trim_ascii(), zone, budget: TextBudget::default() };
     // Explicit bounds (`[0:2]={…}`) are read over: subscripts always start at one here.
     if reader.rest.starts_with('[') {
         let Some((_, body)) = reader.rest.split_once('=') else {
@@ -37,6 +37,7 @@ struct Reader<'a> {
     text: &'a str,
     rest: &'a str,
     zone: &'a Zone,
+    budget: TextBudget,
 }
 
 impl Reader<'_> {
@@ -82,7 +83,8 @@ impl Reader<'_> {
                 };
                 values.push(Value::Array(self.array(inner, depth + 1)?));
             } else {
-                values.push(self.element(item)?);
+                let element = self.element(item)?;
+                values.push(self.budget.admit(element)?);
             }
             if self.eat('}') {
                 return Ok(values);

@@ -11,6 +11,8 @@ use std::fmt::Write as _;
 const MAX_DEPTH: usize = 512;
 /// Largest exponent of a number that is written out.
 const MAX_EXPONENT: i64 = 1_000;
+/// Most digits that writing out the exponents may add to one `jsonb` value.
+const MAX_ADDED_DIGITS: i64 = 32 << 20;
 
 pub(super) enum Node<'a> {
     Word(&'static str),
@@ -31,7 +33,7 @@ pub fn check_json(text: &str) -> Result<()> {
 /// The text that PostgreSQL prints for this `jsonb`.
 ///
 /// # Errors
-/// 22P02; 22003 for numbers with absurd exponents.
+/// 22P02; 22003 for numbers with absurd exponents; 54000 if the exponents expand to too many digits.
 pub fn normalise_jsonb(text: &str) -> Result<String> {
     let node = read(text, true)?;
     let mut out = String::with_capacity(text.len() + text.len() / 8);
@@ -40,7 +42,7 @@ pub fn normalise_jsonb(text: &str) -> Result<String> {
 }
 
 pub(super) fn read(text: &str, strict: bool) -> Result<Node<'_>> {
-    let mut reader = Reader { text, at: 0, strict };
+    let mut reader = Reader { text, at: 0, strict, added_digits: 0 };
     let node = reader.value(0)?;
     reader.space();
     if reader.at < text.len() {
@@ -65,7 +67,7 @@ pub enum JsonParts<'a> {
 /// # Errors
 /// 22P02.
 pub fn json_parts(text: &str) -> Result<JsonParts<'_>> {
-    let mut reader = Reader { text, at: 0, strict: false };
+    let mut reader = Reader { text, at: 0, strict: false, added_digits: 0 };
     let part = |reader: &mut Reader<'_>| {
         reader.space();
         let start = reader.at;
@@ -106,6 +108,8 @@ struct Reader<'a> {
     at: usize,
     /// jsonb: `\u0000` and lone surrogates are refused.
     strict: bool,
+    /// Sum of the magnitudes of the exponents read so far.
+    added_digits: i64,
 }
 
 impl<'a> Reader<'a> {
@@ -213,7 +217,15 @@ impl<'a> Reader<'a> {
         if matches!(self.peek(), Some(b'e' | b'E')) {
             self.at += 1;
             self.at += usize::from(matches!(self.peek(), Some(b'+' | b'-')));
+            let exponent = self.at;
             self.digits()?;
+            // Larger exponents are rejected when the number is printed.
+            self.added_digits += self.text[exponent..self.at].parse::<i64>().unwrap_or(0).min(MAX_EXPONENT);
+            if self.strict && self.added_digits > MAX_ADDED_DIGITS {
+                return Err(Error::new(ErrorKind::ProgramLimit, "jsonb value is too large")
+                    .detail(format!("Its exponents expand to more than {MAX_ADDED_DIGITS} digits."))
+                    .hint("Use the type json, which stores numbers as they are written."));
+            }
         }
         if self.peek().is_some_and(|b| b.is_ascii_alphanumeric()) {
             return Err(self.bad());
@@ -461,6 +473,16 @@ mod tests {
         assert_eq!(normalise_jsonb("1e99999999999").map_err(|e| e.kind()), Err(ErrorKind::NumericOutOfRange));
         let deep = "[".repeat(100_000);
         assert_eq!(check_json(&deep).map_err(|e| e.kind()), Err(ErrorKind::ProgramLimit));
+    }
+
+    #[test]
+    fn expansion_of_exponents_is_bounded() {
+        for number in ["1e1000", "1e-1000"] {
+            let many = format!("[{}]", vec![number; 40_000].join(","));
+            assert_eq!(normalise_jsonb(&many).map_err(|e| e.kind()), Err(ErrorKind::ProgramLimit));
+            assert!(check_json(&many).is_ok());
+            assert!(normalise_jsonb(number).is_ok());
+        }
     }
 
     proptest! {

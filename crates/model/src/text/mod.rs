@@ -23,8 +23,8 @@ pub use interval::{Interval, parse_interval, write_interval};
 pub use json::{JsonParts, check_json, json_parts, normalise_jsonb};
 pub use jsonb::{Json, Key as JsonKey};
 pub use number::{
-    fits_precision, parse_f32, parse_f64, parse_i16, parse_i32, parse_i64, parse_numeric, rescale, write_f32,
-    write_f64, write_int, write_numeric,
+    fits_precision, parse_f32, parse_f64, parse_i16, parse_i32, parse_i64, parse_numeric, parse_numeric_exact, rescale,
+    write_f32, write_f64, write_int, write_numeric,
 };
 
 use crate::{Error, ErrorKind, Result, SqlType, Value, Zone, round_time, round_timestamp};
@@ -91,6 +91,26 @@ pub fn parse_in(ty: &SqlType, text: &str, zone: &Zone) -> Result<Value> {
         SqlType::Inet => Value::Text(Inet::parse(text)?.to_string()),
         SqlType::Array(item) => Value::Array(parse_array(item, text, zone)?),
     })
+}
+
+/// As [`parse_in`], for a statement's parameter. A `numeric` without a declared scale keeps all its digits, because
+/// only the place where it is used decides how it is rounded.
+///
+/// # Errors
+/// As [`parse`].
+pub fn parse_parameter(ty: &SqlType, text: &str, zone: &Zone) -> Result<Value> {
+    let exact = |text: &str| parse_numeric_exact(text).map(|(unscaled, scale)| Value::Numeric(unscaled, scale));
+    match ty {
+        SqlType::Numeric(None) => exact(text),
+        SqlType::Array(item) if **item == SqlType::Numeric(None) => {
+            let items = parse_array(&SqlType::Text, text, zone)?.into_iter().map(|item| match item {
+                Value::Text(text) => exact(&text),
+                null => Ok(null),
+            });
+            items.collect::<Result<_>>().map(Value::Array)
+        }
+        _ => parse_in(ty, text, zone),
+    }
 }
 
 /// Writes a value in PostgreSQL's text form. NULL writes nothing: what stands for it is the caller's business.

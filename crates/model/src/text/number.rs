@@ -315,6 +315,23 @@ pub fn parse_numeric(text: &str, limits: Option<(u8, i8)>) -> Result<(i128, i8)>
     Ok((if negative { -value } else { value }, scale))
 }
 
+/// Parses a `numeric` with all its digits, rounding only beyond 38. The scale is [`UNCONSTRAINED_SCALE`] if that
+/// represents the number exactly.
+///
+/// # Errors
+/// As [`parse_numeric`].
+pub fn parse_numeric_exact(text: &str) -> Result<(i128, i8)> {
+    let at_scale = |scale: i8| parse_numeric(text, Some((MAX_DIGITS as u8, scale)));
+    // The integer part may have been rounded up to a power of ten, so try one digit fewer first.
+    let whole = at_scale(0)?.0.unsigned_abs().saturating_sub(1);
+    let finest = (MAX_DIGITS - whole.checked_ilog10().map_or(0, |log| log + 1)) as i8;
+    let (mut unscaled, mut scale) = at_scale(finest).or_else(|_| at_scale(finest - 1))?;
+    while scale > UNCONSTRAINED_SCALE && unscaled % 10 == 0 {
+        (unscaled, scale) = (unscaled / 10, scale - 1);
+    }
+    Ok((unscaled, scale))
+}
+
 fn overflow(limits: Option<(u8, i8)>) -> Error {
     let error = Error::new(ErrorKind::NumericOutOfRange, "numeric field overflow");
     match limits {
@@ -527,6 +544,24 @@ mod tests {
         ] {
             assert_eq!(numeric(text, limits), Err(want), "{text}");
         }
+    }
+
+    #[test]
+    fn exact_numerics_keep_their_digits() {
+        let nines = "9".repeat(38);
+        for (text, want) in [
+            ("0", (0, 10)),
+            ("1", (10i128.pow(10), 10)),
+            ("-12.5", (-125 * 10i128.pow(9), 10)),
+            ("0.123456789012345678", (123_456_789_012_345_678, 18)),
+            ("1e-30", (1, 30)),
+            (nines.as_str(), (10i128.pow(38) - 1, 0)),
+            (format!("0.{nines}").as_str(), (10i128.pow(38) - 1, 38)),
+            (format!("0.{nines}9").as_str(), (10i128.pow(10), 10)),
+        ] {
+            assert_eq!(parse_numeric_exact(text).ok(), Some(want), "{text}");
+        }
+        assert_eq!(parse_numeric_exact("1e38").map_err(|e| e.kind()), Err(ErrorKind::NumericOutOfRange));
     }
 
     #[test]

@@ -27,6 +27,23 @@ pub(crate) fn assign(value: Value, from: &SqlType, column: &Column, zone: &Zone)
     })
 }
 
+/// Converts an argument of EXECUTE to its parameter's type: see [`text::parse_parameter`].
+///
+/// # Errors
+/// As [`convert`].
+pub(crate) fn parameter(value: Value, from: &SqlType, to: &SqlType, zone: &Zone) -> Result<Value> {
+    match (to, from, value) {
+        (SqlType::Array(to), SqlType::Array(from), Value::Array(items)) => {
+            items.into_iter().map(|item| parameter(item, from, to, zone)).collect::<Result<_>>().map(Value::Array)
+        }
+        (SqlType::Array(_), _, Value::Text(given)) => text::parse_parameter(to, &given, zone),
+        (SqlType::Numeric(None), _, value @ (Value::Text(_) | Value::Numeric(..))) => {
+            text::parse_parameter(to, &text::to_text(from, &value), zone)
+        }
+        (_, _, value) => convert(value, from, to, zone),
+    }
+}
+
 /// The value of a type that equals another value; `None`: there is none, as it would have to be rounded or cut.
 ///
 /// # Errors

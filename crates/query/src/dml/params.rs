@@ -1,12 +1,15 @@
 //! Parameters as literals: a statement that changes rows is planned each time it runs (unless the keyed path takes it), with the
 //! values of `$1`, `$2` … in place.
 //!
-//! Invariant: the literal that stands for a parameter has the parameter's type and exactly its value.
+//! Invariant: the literal that stands for a parameter has the parameter's type and exactly its value. Text is written
+//! without a type, because a parameter whose type was not inferred is text.
 
 use crate::pg::parse::faithful;
-use atoll_model::{Error, ErrorKind, Result, SqlType, Value, round_seconds, text};
+use crate::syntax::fold;
+use atoll_model::{Error, ErrorKind, Result, SqlType, UNCONSTRAINED_SCALE, Value, round_seconds, text};
 use datafusion::sql::sqlparser::ast::{
-    Array as ArrayExpr, CastKind, DataType, Expr, Value as Literal, VisitMut, VisitorMut,
+    Array as ArrayExpr, CastKind, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Value as Literal,
+    VisitMut, VisitorMut,
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
@@ -23,6 +26,19 @@ pub(crate) fn substitute<T: VisitMut>(tree: &mut T, types: &[SqlType], values: &
     struct Substitution<'a>(&'a [SqlType], &'a [Value]);
     impl VisitorMut for Substitution<'_> {
         type Break = Error;
+        fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Error> {
+            // A NULL that is only assumed to be text takes the type of the other alternatives.
+            let as_text = |e: &Expr| placeholder(e).filter(|at| self.0.get(*at) == Some(&SqlType::Text));
+            let alternatives = alternatives(expr);
+            if alternatives.iter().any(|e| as_text(e).is_none()) {
+                for e in alternatives {
+                    if as_text(e).and_then(|at| self.1.get(at)).is_some_and(Value::is_null) {
+                        *e = Expr::Value(Literal::Null.into());
+                    }
+                }
+            }
+            ControlFlow::Continue(())
+        }
         fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Error> {
             if let Some(at) = placeholder(expr) {
                 let (Some(ty), Some(value)) = (self.0.get(at), self.1.get(at)) else {
@@ -37,6 +53,44 @@ pub(crate) fn substitute<T: VisitMut>(tree: &mut T, types: &[SqlType], values: &
         }
     }
     crate::syntax::try_visit_mut(tree, &mut Substitution(types, values))
+}
+
+/// The operands that must have one common type: the results of a CASE, or the arguments of `coalesce`, `nullif`,
+/// `greatest` or `least`. Empty for any other expression.
+pub(crate) fn alternatives(expr: &mut Expr) -> Vec<&mut Expr> {
+    match expr {
+        Expr::Case { conditions, else_result, .. } => {
+            conditions.iter_mut().map(|when| &mut when.result).chain(else_result.as_deref_mut()).collect()
+        }
+        Expr::Function(function) => {
+            let name = function.name.0.last().and_then(|part| part.as_ident()).map(fold);
+            match (name.as_deref(), &mut function.args) {
+                (Some("coalesce" | "nullif" | "greatest" | "least"), FunctionArguments::List(list)) => list
+                    .args
+                    .iter_mut()
+                    .filter_map(|arg| match arg {
+                        FunctionArg::Unnamed(FunctionArgExpr::Expr(e)) => Some(e),
+                        _ => None,
+                    })
+                    .collect(),
+                _ => vec![],
+            }
+        }
+        _ => vec![],
+    }
+}
+
+/// Whether a `numeric` parameter has digits that its type's fixed scale cannot represent. A cached plan would round
+/// it, so the statement must be planned with literals.
+pub(crate) fn exceed_scale(types: &[SqlType], values: &[Value]) -> bool {
+    fn exceeds(ty: &SqlType, value: &Value) -> bool {
+        match (ty, value) {
+            (SqlType::Numeric(None), Value::Numeric(_, scale)) => *scale != UNCONSTRAINED_SCALE,
+            (SqlType::Array(item), Value::Array(items)) => items.iter().any(|value| exceeds(item, value)),
+            _ => false,
+        }
+    }
+    types.iter().zip(values).any(|(ty, value)| exceeds(ty, value))
 }
 
 /// The error for an `$n` (given from 0) without a value.
@@ -78,7 +132,9 @@ pub(crate) fn literal(ty: &SqlType, value: &Value) -> Result<Expr> {
             Expr::Array(ArrayExpr { elem, named: true })
         }
         // Exactly this value: the cast must not round it.
-        _ if round_seconds(ty, value.clone())? != *value => literal(&ty.without_second_digits(), value)?,
+        _ if ty.second_digits().is_some() && round_seconds(ty, value.clone())? != *value => {
+            literal(&ty.without_second_digits(), value)?
+        }
         _ => cast(quoted(text::to_text(ty, value)), ty)?,
     })
 }

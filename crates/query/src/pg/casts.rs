@@ -316,7 +316,7 @@ fn cast_value(from: &SqlType, value: &Value, to: &SqlType, zone: &Zone) -> atoll
         (Value::Text(text), SqlType::Text | SqlType::Varchar(None)) => Value::Text(text.clone()),
         (Value::Text(text), SqlType::Interval) => of_interval_text(text)?,
         (Value::Text(text), SqlType::Numeric(limits)) => {
-            let (unscaled, scale) = atoll_model::text::parse_numeric(text, None)?;
+            let (unscaled, scale) = atoll_model::text::parse_numeric_exact(text)?;
             let wanted = limits.map_or(atoll_model::UNCONSTRAINED_SCALE, |(_, s)| s);
             let precision = limits.map_or(38, |(p, _)| p);
             let rounded = rescale(unscaled, scale, wanted);

@@ -53,7 +53,7 @@ pub(crate) fn resolve(expr: Expr, ty: &SqlType) -> Result<Expr> {
         }
         // With its own digits: a comparison with numeric(10,2) must not round.
         SqlType::Numeric(_) => {
-            let (unscaled, scale) = atoll_model::text::parse_numeric(text, None).map_err(external)?;
+            let (unscaled, scale) = atoll_model::text::parse_numeric_exact(text).map_err(external)?;
             ScalarValue::Decimal128(Some(unscaled), 38, scale.max(0))
         }
         SqlType::Char(_) => ScalarValue::Utf8(Some(text.trim_end_matches(' ').to_owned())),

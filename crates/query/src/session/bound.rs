@@ -82,7 +82,7 @@ impl Bound {
     /// Those of binding.
     pub(crate) async fn plan(&self, cx: &StatementContext) -> Result<LogicalPlan> {
         let optimized = self.optimize(cx).await?;
-        match optimized.arguments(&cx.params, &cx.param_types)? {
+        match optimized.arguments(&cx.params, &cx.param_types, cx.zone())? {
             Some(arguments) => optimized.with(arguments),
             None => self.plan_with_literals(cx).await,
         }
@@ -389,6 +389,9 @@ impl Binder<'_> {
         }
         for e in exprs {
             let _ = syntax::visit(*e, &mut Finder(table, inferred));
+        }
+        for e in exprs {
+            describe::alternatives_to_columns(table, e, inferred);
         }
     }
 

@@ -348,7 +348,7 @@ impl SqlSession {
                     (from.pop().unwrap_or(SqlType::Text), rows.pop().and_then(|mut r| r.pop()).unwrap_or(Value::Null))
                 }
             };
-            params.push(crate::dml::assign::convert(value, &from, ty, &self.identity().zone)?);
+            params.push(crate::dml::assign::parameter(value, &from, ty, &self.identity().zone)?);
         }
         Ok(params)
     }

@@ -5,8 +5,8 @@
 use crate::dml::params;
 use crate::pg::parse::Statement;
 use crate::read;
-use crate::syntax;
-use atoll_model::{Result, SqlType};
+use crate::syntax::{self, fold};
+use atoll_model::{Result, SqlType, Table};
 use atoll_ports::session::ResultColumn;
 use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
 use datafusion::arrow::datatypes::Schema;
@@ -60,17 +60,24 @@ pub(super) fn infer_others(plan: &LogicalPlan, inferred: &mut BTreeMap<usize, Sq
                 {
                     inferred.entry(at).or_insert_with(|| SqlType::Array(Box::new(ty.of_parameter())));
                 }
-                if let Planned::ScalarFunction(f) = e
-                    && matches!(f.name(), "coalesce" | "greatest" | "least" | "nullif")
-                {
+                let alternatives: Vec<&Planned> = match e {
+                    Planned::ScalarFunction(f) if matches!(f.name(), "coalesce" | "greatest" | "least" | "nullif") => {
+                        f.args.iter().collect()
+                    }
+                    Planned::Case(case) => {
+                        case.when_then_expr.iter().map(|(_, then)| &**then).chain(case.else_expr.as_deref()).collect()
+                    }
+                    _ => vec![],
+                };
+                if alternatives.iter().any(|e| matches!(e, Planned::Placeholder(_))) {
                     let number = |e: &Planned| match e {
                         Planned::Placeholder(p) => parameter_number(&p.id),
                         _ => None,
                     };
-                    let known = f.args.iter().filter(|e| number(e).is_none());
+                    let known = alternatives.iter().copied().filter(|e| number(e).is_none());
                     let known = known.filter_map(|e| SqlType::of_field(&e.to_field(&schema).ok()?.1)).next();
                     if let Some(ty) = known {
-                        for at in f.args.iter().filter_map(number) {
+                        for at in alternatives.iter().copied().filter_map(number) {
                             inferred.entry(at).or_insert_with(|| ty.of_parameter());
                         }
                     }
@@ -81,6 +88,30 @@ pub(super) fn infer_others(plan: &LogicalPlan, inferred: &mut BTreeMap<usize, Sq
     })
     .map_err(read::map_error)?;
     Ok(())
+}
+
+/// In `coalesce($n, column)` and [its relatives](params::alternatives), the parameter has the column's type.
+pub(super) fn alternatives_to_columns(table: &Table, expr: &Expr, inferred: &mut BTreeMap<usize, SqlType>) {
+    if !syntax::any_expression(expr, |e| matches!(e, Expr::Function(_) | Expr::Case { .. })) {
+        return;
+    }
+    let column_type = |e: &Expr| {
+        let name = match e {
+            Expr::Identifier(name) => name,
+            Expr::CompoundIdentifier(parts) => parts.last()?,
+            _ => return None,
+        };
+        let ty = table.columns[table.position_of(&fold(name))?].ty.of_parameter();
+        // An array stays text: the literal of an empty array would have no element type.
+        (!matches!(ty, SqlType::Array(_))).then_some(ty)
+    };
+    syntax::change_expressions(&mut expr.clone(), |e| {
+        let alternatives = params::alternatives(e);
+        let Some(ty) = alternatives.iter().find_map(|e| column_type(e)) else { return };
+        for at in alternatives.iter().filter_map(|e| params::placeholder(e)) {
+            inferred.entry(at).or_insert_with(|| ty.clone());
+        }
+    });
 }
 
 /// `$n::type` says what `$n` is.

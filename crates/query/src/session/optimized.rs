@@ -3,8 +3,10 @@
 //! Invariant: it holds for one catalog, by pointer.
 
 use super::describe;
+use crate::dml::params;
+use crate::pg::zones;
 use crate::read::{self, SmallPlan};
-use atoll_model::{Catalog, Result, SqlType, Value};
+use atoll_model::{Catalog, Result, SqlType, Value, Zone};
 use atoll_ports::cluster::Cluster;
 use datafusion::arrow::datatypes::FieldRef;
 use datafusion::common::ScalarValue;
@@ -44,12 +46,17 @@ impl Optimized {
     }
 
     /// Parameters as the plan takes them; `None`: one is missing, or would be rounded, and so compared with something else.
-    pub(super) fn arguments(&self, values: &[Value], types: &[SqlType]) -> Result<Option<Vec<ScalarValue>>> {
-        if values.len() < self.parameters.len() {
+    pub(super) fn arguments(
+        &self,
+        values: &[Value],
+        types: &[SqlType],
+        zone: &Zone,
+    ) -> Result<Option<Vec<ScalarValue>>> {
+        if values.len() < self.parameters.len() || params::exceed_scale(types, values) {
             return Ok(None);
         }
         let each = values.iter().zip(types).zip(&self.parameters);
-        each.map(|((value, ty), wanted)| argument(value, ty, wanted.as_ref())).collect()
+        each.map(|((value, ty), wanted)| argument(value, ty, wanted.as_ref(), zone)).collect()
     }
 
     /// The plan with those in place.
@@ -61,7 +68,7 @@ impl Optimized {
     }
 }
 
-fn argument(value: &Value, ty: &SqlType, wanted: Option<&FieldRef>) -> Result<Option<ScalarValue>> {
+fn argument(value: &Value, ty: &SqlType, wanted: Option<&FieldRef>, zone: &Zone) -> Result<Option<ScalarValue>> {
     let scalar = match value {
         Value::Numeric(unscaled, scale) => ScalarValue::Decimal128(Some(*unscaled), 38, *scale),
         _ => crate::rows::to_scalar(ty, value)?,
@@ -69,6 +76,10 @@ fn argument(value: &Value, ty: &SqlType, wanted: Option<&FieldRef>) -> Result<Op
     let Some(wanted) = wanted.map(|field| field.data_type()).filter(|wanted| scalar.data_type() != **wanted) else {
         return Ok(Some(scalar));
     };
+    // Arrow converts to and from `timestamptz` in UTC. A plan with literals uses the session's zone.
+    if !zone.is_utc() && SqlType::of_arrow(wanted).is_some_and(|to| zones::matters(&to) != zones::matters(ty)) {
+        return Ok(None);
+    }
     let Ok(cast) = scalar.cast_to(wanted) else { return Ok(None) };
     let same = cast.cast_to(&scalar.data_type()).is_ok_and(|back| back == scalar);
     Ok(same.then_some(cast))

@@ -9,10 +9,10 @@ use super::settings::Settings;
 use super::{SqlSession, deadline, locking, shared, timed_out};
 use crate::dml;
 use crate::pg::parse::Statement;
-use atoll_model::{Error, ErrorKind, Result, Value};
+use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{BatchStream, Canceller, Execution, Prepared};
-use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::runtime::SpawnedTask;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::sqlparser::ast::Statement as Ast;
@@ -43,7 +43,7 @@ impl SqlSession {
         let small = optimized.small().filter(|_| self.settings.small_plans());
         let was_brief = small.is_some_and(|small| small.is_brief());
         if let Some(small) = small
-            && let Some(arguments) = optimized.arguments(&params, &bound.param_types)?
+            && let Some(arguments) = optimized.arguments(&params, &bound.param_types, &bound.who.zone)?
             && let Some(batch) = small.run(&**txn, &*self.engine.cluster, arguments).await?
         {
             return answer(prepared, batch.schema(), stream::iter((batch.num_rows() > 0).then_some(Ok(batch))).boxed());
@@ -88,8 +88,18 @@ async fn begun(cx: &StatementContext, plan: &LogicalPlan, prepared: &Prepared) -
 }
 
 fn answer(prepared: &Prepared, schema: SchemaRef, stream: BatchStream) -> Result<Execution> {
-    same_columns(prepared, context::types_of(&schema)?.iter())?;
-    Ok(Execution::Batches { columns: prepared.columns.clone(), schema, stream, tag: "SELECT" })
+    let types = context::types_of(&schema)?;
+    same_columns(prepared, types.iter())?;
+    // A parameter can give a result a larger scale than was described before its value was known.
+    let mut columns = prepared.columns.clone();
+    for (column, ty) in columns.iter_mut().zip(types) {
+        if let SqlType::Numeric(Some((_, scale))) = ty
+            && matches!(column.ty.arrow(), DataType::Decimal128(_, described) if described < scale)
+        {
+            column.ty = ty;
+        }
+    }
+    Ok(Execution::Batches { columns, schema, stream, tag: "SELECT" })
 }
 
 /// Ends a stream when the user cancels or `statement_timeout` passes.

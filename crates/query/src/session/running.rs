@@ -5,6 +5,7 @@
 use super::SqlSession;
 use super::bound::{Bound, Kind};
 use super::constants::Instance;
+use crate::dml::params::exceed_scale;
 use crate::keyed;
 use crate::pg::parse::Statement;
 use atoll_model::{Error, ErrorKind, Outcome, Result, Value};
@@ -131,6 +132,13 @@ impl SqlSession {
         params: &[Value],
     ) -> Result<Execution> {
         match &bound.kind {
+            Kind::Keyed(plan) if exceed_scale(&bound.param_types, params) => {
+                if plan.reads() {
+                    Box::pin(self.query(txn, bound, prepared, params.to_vec())).await
+                } else {
+                    Box::pin(self.change(txn, bound, prepared, params.to_vec())).await
+                }
+            }
             Kind::Keyed(plan) => match keyed::run(plan, txn, &bound.param_types, params, &bound.who.zone).await? {
                 Some(done) => Ok(done),
                 None => Box::pin(self.run_anew(txn, bound, prepared, params)).await,

@@ -5,15 +5,18 @@
 //!
 //! Invariant: after [`settle`], no query of WITH that calls a volatile function is read more than once.
 
-use super::context::StatementContext;
-use crate::dml;
+use super::bound::columns_of;
+use super::context::{self, StatementContext};
 use crate::syntax::{self, fold};
-use atoll_model::{Catalog, Error, ErrorKind, Result};
+use crate::{dml, rows};
+use atoll_model::{Catalog, Error, ErrorKind, MAX_VALUE_BYTES, Result, Row, Value};
+use atoll_ports::session::ResultColumn;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::Volatility;
 use datafusion::sql::sqlparser::ast::{
     Cte, Expr, Ident, Insert, ObjectName, Query, Statement as Ast, Visit, Visitor, With,
 };
+use futures::TryStreamExt;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -59,7 +62,7 @@ pub(crate) fn occurs(state: &SessionState, catalog: &Catalog, ast: &Ast) -> Resu
 /// Runs them, and puts their rows in their place.
 ///
 /// # Errors
-/// Those of the queries; `ProgramLimit` for more than [`MAX_ROWS`] rows.
+/// Those of the queries; `ProgramLimit` for more than [`MAX_ROWS`] rows or [`MAX_VALUE_BYTES`] bytes.
 pub(crate) async fn settle(cx: &StatementContext, ast: &mut Ast) -> Result<()> {
     let (Ast::Query(query) | Ast::Insert(Insert { source: Some(query), .. })) = ast else { return Ok(()) };
     for at in to_settle(&cx.state, &cx.txn.catalog(), query) {
@@ -69,16 +72,35 @@ pub(crate) async fn settle(cx: &StatementContext, ast: &mut Ast) -> Result<()> {
             continue;
         };
         all.with = Some(With { cte_tables: with.cte_tables[..=at].to_vec(), ..with.clone() });
-        let (columns, rows) = cx.result_of_query(*all).await?;
-        if rows.len() > MAX_ROWS {
-            let message = format!(
-                "WITH \"{name}\" calls a volatile function, is read more than once and has more than {MAX_ROWS} rows"
-            );
-            return Err(Error::new(ErrorKind::ProgramLimit, message).hint("Put its rows into a table first."));
-        }
+        let (columns, rows) = collect(cx, &name, all).await?;
         *with.cte_tables[at].query = dml::with::returned_query(&columns, &rows)?;
     }
     Ok(())
+}
+
+/// Runs the WITH query `name`, and stops at the first batch that exceeds a limit.
+async fn collect(cx: &StatementContext, name: &str, query: Box<Query>) -> Result<(Vec<ResultColumn>, Vec<Row>)> {
+    let plan = context::plan(&cx.state, Ast::Query(query)).await?;
+    let (schema, mut stream) = cx.execute(&cx.engine.optimize(&cx.state, &plan)?).await?;
+    let types = context::types_of(&schema)?;
+    let (mut collected, mut bytes) = (vec![], 0);
+    while let Some(batch) = stream.try_next().await? {
+        cx.check_cancelled()?;
+        let mut next = rows::from_batch(&batch, &types)?;
+        bytes += next.iter().flatten().map(Value::size).sum::<usize>();
+        collected.append(&mut next);
+        if collected.len() > MAX_ROWS || bytes > MAX_VALUE_BYTES {
+            let limit = if collected.len() > MAX_ROWS {
+                format!("{MAX_ROWS} rows")
+            } else {
+                format!("{MAX_VALUE_BYTES} bytes")
+            };
+            let message =
+                format!("WITH \"{name}\" calls a volatile function, is read more than once and has more than {limit}");
+            return Err(Error::new(ErrorKind::ProgramLimit, message).hint("Put its rows into a table first."));
+        }
+    }
+    Ok((columns_of(&schema)?, collected))
 }
 
 /// Which queries of a WITH have to run first, in their order.

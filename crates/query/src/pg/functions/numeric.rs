@@ -111,7 +111,7 @@ pub(crate) fn from_float(value: f64, scale: i8) -> Result<i128> {
     if !value.is_finite() {
         return Err(Error::unsupported(format!("{value} as numeric is not supported")));
     }
-    let (unscaled, own) = atoll_model::text::parse_numeric(&format!("{value:.14e}"), None)?;
+    let (unscaled, own) = atoll_model::text::parse_numeric_exact(&format!("{value:.14e}"))?;
     fit(rescale(unscaled, own, scale))
 }
 
