@@ -159,16 +159,28 @@ impl Client {
 
     /// Runs one statement with the extended protocol; parameters and results are text.
     pub fn execute(&mut self, sql: &str, parameters: &[Option<&str>]) -> Result<Reply, Error> {
-        frontend::parse("", sql, [], &mut self.output)?;
+        let parameters: Vec<_> = parameters.iter().map(|text| text.map(str::as_bytes)).collect();
+        self.execute_typed(sql, &[], false, &parameters)
+    }
+
+    /// As [`Client::execute`], with parameters whose type OIDs are declared, in binary or in text format.
+    pub fn execute_typed(
+        &mut self,
+        sql: &str,
+        types: &[u32],
+        binary: bool,
+        parameters: &[Option<&[u8]>],
+    ) -> Result<Reply, Error> {
+        frontend::parse("", sql, types.iter().copied(), &mut self.output)?;
         frontend::bind(
             "",
             "",
-            [],
+            binary.then_some(1),
             parameters,
             |parameter, out| {
                 Ok(match parameter {
-                    Some(text) => {
-                        out.extend_from_slice(text.as_bytes());
+                    Some(bytes) => {
+                        out.extend_from_slice(bytes);
                         IsNull::No
                     }
                     None => IsNull::Yes,

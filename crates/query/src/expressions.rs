@@ -19,13 +19,14 @@ pub(crate) fn inputs(node: &LogicalPlan) -> DFSchema {
 /// Puts others in the place of a node's expressions. Its schema is as before.
 ///
 /// # Errors
-/// Those of `change`.
+/// Those of `change`; 57014 if the statement is interrupted.
 pub(crate) fn map(
     node: LogicalPlan,
     mut change: impl FnMut(Expr) -> Result<Transformed<Expr>>,
 ) -> Result<Transformed<LogicalPlan>> {
     let names = NamePreserver::new(&node);
     node.map_expressions(|expr| {
+        crate::read::check_planning()?;
         let name = names.save(&expr);
         let changed = change(expr)?;
         Ok(if changed.transformed { changed.update_data(|expr| name.restore(expr)) } else { changed })

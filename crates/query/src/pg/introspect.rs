@@ -10,7 +10,6 @@ use datafusion::sql::sqlparser::ast::{
     AccessExpr, ArrayElemTypeDef, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
     ObjectNamePart, Query, SetExpr, Statement, TableAlias, TableFactor, Value,
 };
-use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
 
 /// Rewrites one expression whose parts have been rewritten.
@@ -181,7 +180,7 @@ pub(super) fn table_factor(factor: &mut TableFactor) {
 
 /// Parses a query that this module wrote.
 fn query(sql: &str) -> Option<Query> {
-    match Parser::parse_sql(&PostgreSqlDialect {}, sql).ok()?.pop()? {
+    match Parser::parse_sql(&super::parse::DIALECT, sql).ok()?.pop()? {
         Statement::Query(query) if matches!(query.body.as_ref(), SetExpr::Select(_)) => Some(*query),
         _ => None,
     }

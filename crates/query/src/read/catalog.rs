@@ -76,6 +76,7 @@ impl AtollSchemaProvider {
         let ast = crate::pg::parse_one(&view.query).map_err(external)?;
         let ast = Box::pin(super::rewritten(&state, ast)).await.map_err(external)?;
         let plan = state.statement_to_plan(PlannedStatement::Statement(Box::new(ast))).await?;
+        super::complexity::check(&plan)?;
         super::dependencies::check(&plan)?;
         let plan = crate::pg::zones::stored(plan)?;
         if view.columns.is_empty() {

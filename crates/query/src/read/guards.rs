@@ -6,6 +6,7 @@
 //!
 //! Invariant: the two forms mean the same, as `true = condition` is true exactly where the condition is.
 
+use super::between;
 use crate::expressions;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;
@@ -55,6 +56,7 @@ fn guard(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
             let last = args.pop().map(Box::new);
             compares(args.into_iter().map(|arg| (Box::new(arg.clone().is_not_null()), Box::new(arg))).collect(), last)
         }
+        Expr::Between(range) if between::is_nested(&range) => Transformed::yes(between::as_call(range)),
         // An aggregate's argument is computed before its FILTER is asked.
         Expr::AggregateFunction(mut call) if call.params.args.iter().any(can_fail) => match &call.params.filter {
             Some(filter) => {

@@ -1,4 +1,4 @@
-//! Ends joins that compute for long without giving a row: a nested-loop join looks at every pair of rows within one poll.
+//! Interrupts work that does not yield: planning, and nested-loop joins, which compare all pairs of rows in one poll.
 //!
 //! Invariant: no operator computes for longer than one batch without a look at the statement's interrupt, so that a cancel request and
 //! `statement_timeout` end it promptly.
@@ -10,7 +10,9 @@ use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::{DataType, FieldRef, Schema};
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
-use datafusion::logical_expr::ColumnarValue;
+use datafusion::logical_expr::{ColumnarValue, LogicalPlan};
+use datafusion::optimizer::optimizer::ApplyOrder;
+use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::coop::CooperativeExec;
@@ -19,16 +21,32 @@ use datafusion::physical_plan::joins::{CrossJoinExec, NestedLoopJoinExec};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+use tokio::task::futures::TaskLocalFuture;
 
 /// What ends a running statement from outside.
 pub(crate) struct Interrupt {
-    pub(crate) canceller: Arc<Canceller>,
+    canceller: Arc<Canceller>,
     /// When `statement_timeout` passes.
-    pub(crate) deadline: Option<Instant>,
+    deadline: Option<Instant>,
+}
+
+tokio::task_local! {
+    /// The interrupt of the statement that this task is planning. Planner states are shared, so they cannot carry it.
+    static PLANNING: Interrupt;
 }
 
 impl Interrupt {
+    /// An interrupt whose timeout starts now. A timeout of zero is none.
+    pub(crate) fn new(canceller: Arc<Canceller>, timeout: Duration) -> Self {
+        Interrupt { canceller, deadline: (!timeout.is_zero()).then(|| Instant::now() + timeout) }
+    }
+
+    /// Makes [`check_planning`] observe this interrupt while `work` runs.
+    pub(crate) fn during<F: Future>(self, work: F) -> TaskLocalFuture<Interrupt, F> {
+        PLANNING.scope(self, work)
+    }
+
     fn check(&self) -> Result<()> {
         let message = if self.canceller.is_cancelled() {
             "canceling statement due to user request"
@@ -38,6 +56,39 @@ impl Interrupt {
             return Ok(());
         };
         Err(external(Error::new(ErrorKind::QueryCanceled, message)))
+    }
+}
+
+/// A point at which planning can be interrupted. Does nothing outside [`Interrupt::during`].
+///
+/// # Errors
+/// 57014.
+pub(crate) fn check_planning() -> Result<()> {
+    PLANNING.try_with(Interrupt::check).unwrap_or(Ok(()))
+}
+
+type Rule = Arc<dyn OptimizerRule + Send + Sync>;
+
+/// Makes optimizer rules call [`check_planning`] before each step.
+pub(super) fn interruptible_rules(rules: Vec<Rule>) -> Vec<Rule> {
+    rules.into_iter().map(|rule| Arc::new(InterruptibleRule(rule)) as Rule).collect()
+}
+
+#[derive(Debug)]
+struct InterruptibleRule(Rule);
+
+impl OptimizerRule for InterruptibleRule {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        self.0.apply_order()
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        check_planning()?;
+        self.0.rewrite(plan, config)
     }
 }
 

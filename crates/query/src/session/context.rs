@@ -21,7 +21,6 @@ use parking_lot::Mutex;
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Instant;
 
 /// Last values that a session drew from sequences.
 #[derive(Debug, Default)]
@@ -202,11 +201,7 @@ impl StatementContext {
     }
 
     async fn execute_in(&self, state: &Arc<SessionState>, plan: &LogicalPlan) -> Result<(SchemaRef, BatchStream)> {
-        let timeout = self.access.settings.statement_timeout();
-        let interrupt = Interrupt {
-            canceller: self.canceller.clone(),
-            deadline: (!timeout.is_zero()).then(|| Instant::now() + timeout),
-        };
+        let interrupt = Interrupt::new(self.canceller.clone(), self.access.settings.statement_timeout());
         let state = self.running_state(state, plan);
         self.engine.execute(&state, plan, self.txn.clone(), Some(Arc::new(interrupt))).await
     }
@@ -243,6 +238,7 @@ impl StatementContext {
 pub(crate) async fn plan(state: &SessionState, ast: Ast) -> Result<LogicalPlan> {
     let ast = read::rewritten(state, ast).await?;
     let plan = state.statement_to_plan(PlannedStatement::Statement(Box::new(ast))).await.map_err(read::map_error)?;
+    read::check_complexity(&plan).map_err(read::map_error)?;
     read::check_dependencies(&plan).map_err(read::map_error)?;
     let plan = read::keep_order(plan).map_err(read::map_error)?;
     pg::vectors_as_text(plan).map_err(read::map_error)

@@ -74,8 +74,11 @@ pub(super) fn infer_others(plan: &LogicalPlan, inferred: &mut BTreeMap<usize, Sq
                         Planned::Placeholder(p) => parameter_number(&p.id),
                         _ => None,
                     };
+                    // Literals without a type decide only if nothing else does.
                     let known = alternatives.iter().copied().filter(|e| number(e).is_none());
-                    let known = known.filter_map(|e| SqlType::of_field(&e.to_field(&schema).ok()?.1)).next();
+                    let known = known
+                        .min_by_key(|e| matches!(e, Planned::Literal(ScalarValue::Null | ScalarValue::Utf8(_), _)))
+                        .and_then(|e| SqlType::of_field(&e.to_field(&schema).ok()?.1));
                     if let Some(ty) = known {
                         for at in alternatives.iter().copied().filter_map(number) {
                             inferred.entry(at).or_insert_with(|| ty.of_parameter());

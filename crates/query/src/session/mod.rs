@@ -58,6 +58,7 @@ pub(crate) use tally::Totals;
 use crate::dml;
 use crate::pg::parse::{self, Statement};
 use crate::privileges::{Authority, Identity};
+use crate::read::Interrupt;
 use async_trait::async_trait;
 use atoll_model::{Blob, Catalog, Error, ErrorKind, MAX_SECOND_DIGITS, Result, Site, SqlType, Value, Zone};
 use atoll_ports::cluster::Transaction;
@@ -344,11 +345,8 @@ impl Session for SqlSession {
         let result = if self.current.is_failed() && !bound::ends_transaction(&tree) {
             Err(transaction::failed())
         } else {
-            let instance = if param_types.is_empty() { self.instance(&statement.sql, &tree).await } else { None };
-            match instance {
-                Some(prepared) => Ok(prepared),
-                None => self.bind(statement.sql, tree, param_types).await,
-            }
+            let interrupt = Interrupt::new(self.canceller.clone(), self.settings.statement_timeout());
+            interrupt.during(self.instance_or_bound(statement.sql, tree, param_types)).await
         };
         if result.is_err() {
             self.engine.tallies.count_refusal();
@@ -360,13 +358,14 @@ impl Session for SqlSession {
     async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
         let canceller = self.canceller.clone();
         let timeout = self.settings.statement_timeout();
+        let interrupt = Interrupt::new(canceller.clone(), timeout);
         let began = Instant::now();
         self.listed.runs(&prepared.sql, &self.settings, self.current.began());
         let result = tokio::select! {
             biased;
             () = canceller.cancelled() => Err(context::cancelled()),
             () = deadline(timeout), if !timeout.is_zero() => Err(timed_out()),
-            result = self.run(prepared, params) => result,
+            result = interrupt.during(self.run(prepared, params)) => result,
         };
         // What the engine asks for itself is no load.
         let is_own = self.process_id < 0;

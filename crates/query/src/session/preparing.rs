@@ -6,6 +6,7 @@ use super::bound::{self, Bound, Kind};
 use super::constants::{self, Instance};
 use super::{SqlSession, plans};
 use crate::pg::parse::Statement;
+use crate::read;
 use crate::syntax::fold;
 use atoll_model::{Catalog, Error, ErrorKind, Result, SqlType};
 use atoll_ports::cluster::Transaction;
@@ -14,6 +15,20 @@ use datafusion::sql::sqlparser::ast::Statement as Ast;
 use std::sync::Arc;
 
 impl SqlSession {
+    /// Prepares a client's statement, as an instance of a shared plan if it can be one.
+    pub(super) async fn instance_or_bound(
+        &mut self,
+        sql: Arc<str>,
+        statement: Arc<Statement>,
+        declared: &[Option<SqlType>],
+    ) -> Result<Arc<Prepared>> {
+        let instance = if declared.is_empty() { self.instance(&sql, &statement).await } else { None };
+        match instance {
+            Some(prepared) => Ok(prepared),
+            None => self.bind(sql, statement, declared).await,
+        }
+    }
+
     pub(super) async fn bind(
         &mut self,
         sql: Arc<str>,
@@ -29,6 +44,10 @@ impl SqlSession {
         let binder =
             bound::Binder { engine: &self.engine.read, state: &state, catalog: &catalog, who: self.identity() };
         let (bound, columns) = binder.bind(statement, declared).await?;
+        if matches!(bound.kind, Kind::Change) {
+            // Type inference ignores planning errors. If it was interrupted, its result must not be cached.
+            read::check_planning().map_err(read::map_error)?;
+        }
         let columns = self.known_columns(&bound.statement).unwrap_or(columns);
         let prepared = Arc::new(Prepared {
             sql,

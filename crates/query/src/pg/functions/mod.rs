@@ -24,6 +24,7 @@ mod privileges;
 mod regular;
 mod scalar;
 mod session;
+mod sizes;
 mod sleep;
 mod system;
 mod text;
@@ -79,6 +80,7 @@ pub fn register(state: &mut SessionState, catalog: &Arc<Catalog>, who: &Identity
     for function in advisory::functions() {
         state.register_udf(Arc::new(function))?;
     }
+    sizes::register(state)?;
     state.register_udaf(MIN.clone())?;
     state.register_udaf(MAX.clone())?;
     for function in aggregates::functions() {

@@ -6,7 +6,8 @@
 
 use super::matches::{Found, Pattern};
 use super::scalar::{Scalar, integer, text};
-use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
+use super::sizes::check_batch_size;
+use atoll_model::{Error, ErrorKind, Result, SqlType, Value, check_value_size};
 use std::cell::RefCell;
 use std::iter::Peekable;
 use std::str::Chars;
@@ -233,7 +234,7 @@ fn groups(found: &Found<'_>) -> Value {
 }
 
 /// The replacement for one match: `\1` to `\9` are its groups, `\&` is all of it.
-fn expand(replacement: &str, found: &Found<'_>, out: &mut String) {
+fn expand(replacement: &str, found: &Found<'_>, out: &mut String) -> Result<()> {
     let group = |at| found.group(at).unwrap_or_default();
     let mut chars = replacement.chars().peekable();
     while let Some(c) = chars.next() {
@@ -246,8 +247,10 @@ fn expand(replacement: &str, found: &Found<'_>, out: &mut String) {
                 continue;
             }
         }
+        check_value_size(out.len())?;
         chars.next();
     }
+    check_value_size(out.len())
 }
 
 /// Where the nth character begins.
@@ -282,7 +285,7 @@ fn replace(args: &[Value]) -> Result<Value> {
             }
             let place = found.place();
             out.push_str(&whole[behind..place.start]);
-            expand(replacement, &found, &mut out);
+            expand(replacement, &found, &mut out)?;
             behind = place.end;
             if !all {
                 break;
@@ -303,6 +306,7 @@ fn split(args: &[Value]) -> Result<Value> {
                 continue;
             }
             out.push(Value::Text(whole[from..found.start].to_owned()));
+            check_batch_size(out.len() * size_of::<Value>())?;
             from = found.end;
         }
         out.push(Value::Text(whole[from..].to_owned()));
@@ -337,7 +341,13 @@ pub(super) fn functions() -> Vec<Scalar> {
             let all = args.get(2).is_some_and(|flags| text(flags).contains('g'));
             matching(&args[1], args.get(2), |pattern| {
                 let found = pattern.matches(text(&args[0]), 0).take(if all { usize::MAX } else { 1 });
-                Ok(Value::Array(found.map(|found| groups(&found)).collect()))
+                let mut total = 0;
+                let matches = found.map(|found| {
+                    let groups = groups(&found);
+                    total += groups.size();
+                    check_batch_size(total).map(|()| groups)
+                });
+                matches.collect::<Result<_>>().map(Value::Array)
             })
         }),
         Scalar::new("regexp_like", 2..=3, SqlType::Bool, |_, args| {

@@ -1,8 +1,9 @@
 //! A function over [`Value`]s as DataFusion calls it.
 
+use super::sizes;
 use crate::rows;
 use atoll_model::text::Interval;
-use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value, Zone};
+use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value, Zone, check_value_size};
 use datafusion::arrow::array::{Array, ArrayRef, AsArray, IntervalMonthDayNanoArray, NullArray, RecordBatch};
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, IntervalMonthDayNano, IntervalMonthDayNanoType, Schema};
 use datafusion::common::{DataFusionError, ScalarValue};
@@ -165,6 +166,7 @@ impl ScalarUDFImpl for Scalar {
         let once = all_scalar && self.signature.volatility != Volatility::Volatile;
         let count = if once { 1 } else { args.number_rows };
         let call = Call { types: &types, result: &result, options: &args.config_options };
+        sizes::check_arguments(&args.args, count).map_err(external)?;
         let input = if args.args.is_empty() {
             vec![vec![]; count]
         } else {
@@ -179,12 +181,18 @@ impl ScalarUDFImpl for Scalar {
             input(&arrays, &types).map_err(external)?
         };
         let mut output = Vec::with_capacity(count);
+        let mut total = 0;
         for row in &input {
             let value = if self.strict && row.iter().any(Value::is_null) {
                 Value::Null
             } else {
                 (self.body)(&call, row).map_err(external)?
             };
+            if matches!(value, Value::Text(_) | Value::Bytea(_)) {
+                check_value_size(value.size()).map_err(external)?;
+            }
+            total += value.size();
+            sizes::check_batch_size(total).map_err(external)?;
             output.push(value);
         }
         let array = array_of(&result, output).map_err(external)?;

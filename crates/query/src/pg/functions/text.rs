@@ -1,7 +1,7 @@
 //! Text and formatting functions.
 
 use super::scalar::{Call, Scalar, shown, text};
-use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
+use atoll_model::{Error, ErrorKind, Result, SqlType, Value, check_value_size};
 
 pub(super) fn functions() -> Vec<Scalar> {
     vec![
@@ -82,6 +82,7 @@ pub(super) fn functions() -> Vec<Scalar> {
                 .filter(|(v, _)| !v.is_null())
                 .map(|(v, t)| shown(t, v, call.zone()))
                 .collect();
+            check_value_size(parts.len().saturating_sub(1) * text(&args[0]).len())?;
             Ok(Value::Text(parts.join(text(&args[0]))))
         })
         .with_nulls(),

@@ -12,11 +12,16 @@ pub const MAX_CHAIN: usize = 1200;
 /// Longest chain of set operations: each is a plan node, planned and optimised recursively.
 const MAX_SET_OPERATIONS: usize = 500;
 
+/// Most times that the parser may have to read one subquery. In `FROM ((SELECT …) a JOIN b …)` it starts again at each
+/// opening parenthesis, and the attempts of nested subqueries multiply.
+const MAX_ATTEMPTS: usize = 4096;
+
 /// Counts operators level by level.
 ///
 /// # Errors
 /// The place where a limit is passed.
 pub fn check(tokens: &[TokenWithSpan]) -> Result<(), Location> {
+    check_attempts(tokens)?;
     // One counter pair per open parenthesis: operators since the last comma, set operations.
     let mut levels = vec![(0usize, 0usize)];
     for token in tokens {
@@ -66,6 +71,37 @@ pub fn check(tokens: &[TokenWithSpan]) -> Result<(), Location> {
         {
             return Err(token.span.start);
         }
+    }
+    Ok(())
+}
+
+fn check_attempts(tokens: &[TokenWithSpan]) -> Result<(), Location> {
+    // For each open parenthesis, how often its content may be read.
+    let mut levels: Vec<usize> = vec![];
+    // Opening parentheses directly before the current token.
+    let mut opened = 0;
+    for token in tokens {
+        match &token.token {
+            Token::Whitespace(_) => continue,
+            Token::LParen => {
+                levels.push(levels.last().copied().unwrap_or(1));
+                opened += 1;
+                continue;
+            }
+            Token::RParen => {
+                levels.pop();
+            }
+            Token::Word(word) if opened > 1 && matches!(word.keyword, Keyword::SELECT | Keyword::WITH) => {
+                if let Some(attempts) = levels.last_mut() {
+                    *attempts *= opened;
+                    if *attempts > MAX_ATTEMPTS {
+                        return Err(token.span.start);
+                    }
+                }
+            }
+            _ => {}
+        }
+        opened = 0;
     }
     Ok(())
 }

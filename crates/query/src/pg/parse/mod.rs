@@ -5,6 +5,7 @@
 //! logs, repeats no string of a text that may hold passwords.
 
 mod copy;
+mod dialect;
 mod endpoints;
 pub mod faithful;
 mod grammar;
@@ -26,9 +27,9 @@ pub use splits::Splitting;
 pub use statement::*;
 
 use atoll_model::{Error, ErrorKind, Result};
-use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, TokenWithSpan, Tokenizer};
+use dialect::AtollDialect;
 use std::ops::Range;
 
 /// Longest text of statements that is taken, in bytes.
@@ -37,7 +38,7 @@ pub const MAX_SQL_BYTES: usize = 64 << 20;
 /// Deepest nesting of parentheses, subqueries and prefix operators.
 const MAX_NESTING: usize = 120;
 
-static DIALECT: PostgreSqlDialect = PostgreSqlDialect {};
+pub(super) static DIALECT: AtollDialect = AtollDialect::unbounded();
 
 /// One statement of a text.
 #[derive(Clone, Debug)]
@@ -77,7 +78,8 @@ pub fn parse(sql: &str) -> Result<Vec<Item>> {
     spelling::select_nothing(&mut tokens);
     limits::check(&tokens).map_err(|at| too_complex().position(characters(sql, offset(sql, &lines, at))))?;
     let overriding = spelling::respell(&mut tokens);
-    let mut parser = Parser::new(&DIALECT).with_recursion_limit(MAX_NESTING).with_tokens_with_locations(tokens.clone());
+    let dialect = AtollDialect::for_tokens(tokens.len());
+    let mut parser = Parser::new(&dialect).with_recursion_limit(MAX_NESTING).with_tokens_with_locations(tokens.clone());
     let mut items = Vec::new();
     let mut places = Places { sql, lines: &lines, last: Location { line: 1, column: 1 }, at: 0 };
     loop {
@@ -86,8 +88,11 @@ pub fn parse(sql: &str) -> Result<Vec<Item>> {
         if first.token == Token::EOF {
             return Ok(items);
         }
-        let mut statement = grammar::statement(&mut parser)
-            .map_err(|e| syntax_error(sql, &lines, &tokens, &e, &parser.peek_token()))?;
+        let statement = grammar::statement(&mut parser);
+        if dialect.is_exhausted() {
+            return Err(too_complex());
+        }
+        let mut statement = statement.map_err(|e| syntax_error(sql, &lines, &tokens, &e, &parser.peek_token()))?;
         if unsettled {
             faithful::settle(&mut statement);
         }
@@ -129,9 +134,13 @@ pub fn parse_expression(sql: &str) -> Result<datafusion::sql::sqlparser::ast::Ex
     let Tokens { mut tokens, lines, unsettled, .. } = tokens(sql)?;
     mark_symmetric(&mut tokens);
     limits::check(&tokens).map_err(|_| too_complex())?;
-    let mut parser = Parser::new(&DIALECT).with_recursion_limit(MAX_NESTING).with_tokens_with_locations(tokens.clone());
-    let mut expression =
-        parser.parse_expr().map_err(|e| syntax_error(sql, &lines, &tokens, &e, &parser.peek_token()))?;
+    let dialect = AtollDialect::for_tokens(tokens.len());
+    let mut parser = Parser::new(&dialect).with_recursion_limit(MAX_NESTING).with_tokens_with_locations(tokens.clone());
+    let expression = parser.parse_expr();
+    if dialect.is_exhausted() {
+        return Err(too_complex());
+    }
+    let mut expression = expression.map_err(|e| syntax_error(sql, &lines, &tokens, &e, &parser.peek_token()))?;
     if unsettled {
         faithful::settle_tree(&mut expression);
     }

@@ -9,11 +9,12 @@ use atoll_model::{Error, Result};
 use datafusion::sql::sqlparser::ast::{
     self, BinaryOperator, CastKind, DataType, ExactNumberInfo, Expr, Function, FunctionArg, FunctionArgExpr,
     FunctionArgumentList, FunctionArguments, GroupByExpr, Ident, LimitClause, ObjectName, ObjectNamePart, OrderByKind,
-    Query, SetExpr, TableFactor, Value, VisitorMut,
+    Query, SetExpr, TableFactor, Value, Visit, VisitMut, VisitorMut,
 };
 use std::ops::ControlFlow;
 
 mod calls;
+mod expansion;
 pub mod grouping;
 pub mod names;
 pub mod outer;
@@ -25,9 +26,9 @@ mod subqueries;
 /// Rewrites one expression.
 ///
 /// # Errors
-/// `NotSupported` for what would otherwise be misread.
+/// `NotSupported` for what would otherwise be misread; 54000 if planning would take exponential time.
 pub fn expression(expr: &mut Expr) -> Result<()> {
-    syntax::try_visit_mut(expr, &mut Rewriter::default())
+    rewrite(expr)
 }
 
 /// Rewrites a statement.
@@ -35,7 +36,14 @@ pub fn expression(expr: &mut Expr) -> Result<()> {
 /// # Errors
 /// As [`expression`].
 pub fn statement(statement: &mut ast::Statement) -> Result<()> {
-    syntax::try_visit_mut(statement, &mut Rewriter::default())
+    rewrite(statement)
+}
+
+fn rewrite<T: Visit + VisitMut>(tree: &mut T) -> Result<()> {
+    let budget = expansion::check(&*tree)?;
+    syntax::try_visit_mut(tree, &mut Rewriter { budget, ..Rewriter::default() })?;
+    // The planner's copies multiply with those made here.
+    expansion::check(&*tree).map(drop)
 }
 
 /// Turns an error into the end of the walk.
@@ -48,6 +56,8 @@ fn or_break(result: Result<()>) -> ControlFlow<Error> {
 
 #[derive(Default)]
 struct Rewriter {
+    /// Expressions that may still be visited. The walk also visits the copies that it makes.
+    budget: usize,
     /// Numbers that were given to what is to be run by itself, also where it is written twice.
     apart: usize,
     /// How deep the walk is in queries.
@@ -92,6 +102,8 @@ impl VisitorMut for Rewriter {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Error> {
+        let Some(budget) = self.budget.checked_sub(1) else { return ControlFlow::Break(expansion::too_complex()) };
+        self.budget = budget;
         calls::clock(expr);
         or_break(shapes::expression(expr))
     }

@@ -1,0 +1,111 @@
+//! Short statements that could take exponential time or gigabytes either work or fail with 54000.
+
+use atoll_e2e::asking::{connect, refused, rows, run};
+use atoll_e2e::http::request;
+use atoll_e2e::server::Atoll;
+use atoll_e2e::wire::Client;
+
+fn nested(depth: usize, open: &str, innermost: &str, close: &str) -> String {
+    format!("{}{innermost}{}", open.repeat(depth), close.repeat(depth))
+}
+
+fn start() -> (Atoll, Client) {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, n int, s text, b bool)");
+    run(&mut client, "INSERT INTO t VALUES (1, 1, 'abc', true), (2, 20, 'x', false), (3, NULL, NULL, NULL)");
+    (atoll, client)
+}
+
+/// A query of WITH queries, each of which reads the one before it twice.
+fn doubling_with(levels: usize) -> String {
+    let level = |n: usize| format!(", w{} AS (SELECT n FROM w{n} UNION ALL SELECT n FROM w{n})", n + 1);
+    let all: String = (0..levels).map(level).collect();
+    format!("WITH w0 AS (SELECT n FROM t){all} SELECT count(*) FROM w{levels}")
+}
+
+#[track_caller]
+fn assert_too_large(client: &mut Client, sql: &str) {
+    let (sqlstate, message) = refused(client, sql);
+    assert_eq!(sqlstate, "54000", "{sql}: {message}");
+}
+
+#[test]
+fn deeply_nested_calls_and_ranges_work() {
+    let (_atoll, mut client) = start();
+    let mut select = |expr: String| rows(&mut client, &format!("SELECT {expr} AS v FROM t ORDER BY id"));
+    assert_eq!(select(nested(26, "replace(", "s", ", 'a', 'b')")), ["bbc", "x", "-"]);
+    assert_eq!(select(nested(28, "(", "(n BETWEEN 0 AND 9)", " BETWEEN true AND true)")), ["t", "f", "-"]);
+    assert_eq!(select(nested(27, "(", "(n BETWEEN 0 AND 9)", " NOT BETWEEN true AND true)")), ["f", "t", "-"]);
+    assert_eq!(select(nested(30, "coalesce(n, ", "0", ")")), ["1", "20", "0"]);
+    assert_eq!(select(nested(30, "CASE WHEN n = 1 THEN 7 ELSE ", "0", " END")), ["7", "0", "0"]);
+}
+
+#[test]
+fn exponential_statements_are_rejected() {
+    let (_atoll, mut client) = start();
+    for expr in [
+        nested(30, "coalesce(", "n", ", 0)"),
+        nested(25, "abs(CASE WHEN b THEN ", "n", " END)"),
+        nested(30, "(", "b", " = ANY ('{t}'))"),
+        nested(30, "(", "b", " <> ALL (ARRAY[b]))"),
+        nested(30, "(", "b", " IN (SELECT b FROM t))"),
+        nested(30, "(", "b", " BETWEEN SYMMETRIC true AND false)"),
+        nested(30, "position(", "s", ", 'a')"),
+    ] {
+        assert_too_large(&mut client, &format!("SELECT {expr} AS v FROM t"));
+    }
+    assert_too_large(&mut client, &format!("UPDATE t SET n = {}", nested(30, "coalesce(", "n", ", 0)")));
+    assert_too_large(&mut client, &doubling_with(40));
+    let doubled_column = nested(25, "(SELECT n + n AS n FROM ", "t", ") q");
+    assert_too_large(&mut client, &format!("SELECT n FROM {doubled_column} WHERE n > 0"));
+}
+
+#[test]
+fn statement_timeout_interrupts_planning() {
+    let (_atoll, mut client) = start();
+    // The plan has thousands of nodes. PREPARE only plans, and never yields to a timer.
+    let prepare = format!("PREPARE p AS {}", doubling_with(11));
+    run(&mut client, "SET statement_timeout = 1");
+    assert_eq!(refused(&mut client, &prepare).0, "57014");
+}
+
+#[test]
+fn huge_results_are_rejected_before_they_are_built() {
+    let (_atoll, mut client) = start();
+    for expr in [
+        "replace(repeat('a', 100000), 'a', repeat('b', 100000))",
+        "regexp_replace(repeat('a', 100000), '.+', repeat('\\&', 100000))",
+        "repeat('ab', 1000000000)",
+        "repeat(s, 500000000)",
+        "lpad(s, 2000000000)",
+        "rpad(s, 2000000000, 'x')",
+        "array_to_string(string_to_array(repeat('a,', 100000), ','), repeat('b', 100000))",
+        "array_replace(string_to_array(repeat('a,', 100000), ','), 'a', repeat('b', 100000))",
+        "array_repeat(id, 2000000000)",
+        "range(2000000000)",
+        "('[' || repeat('1e1000,', 100000) || '1]')::jsonb",
+    ] {
+        assert_too_large(&mut client, &format!("SELECT {expr} AS v FROM t"));
+    }
+    for sql in [
+        "SELECT max(repeat('x', 1000000 + g)) FROM generate_series(1, 8000) g",
+        "SELECT string_agg(g::text, repeat('x', 10000) ORDER BY g) FROM generate_series(1, 1000000) g",
+        "WITH w AS (SELECT random() AS r FROM generate_series(1, 100000000)) SELECT count(*) FROM w a, w b",
+    ] {
+        assert_too_large(&mut client, sql);
+    }
+    // The limit is on the result, not on the worst case.
+    assert_eq!(rows(&mut client, "SELECT length(replace(repeat('a', 100000), 'x', repeat('b', 100000)))"), ["100000"]);
+    let joined = "SELECT length(string_agg(s, repeat('-', 100) ORDER BY id)) FROM t";
+    assert_eq!(rows(&mut client, joined), ["104"]);
+}
+
+#[test]
+fn exponents_in_a_request_body_are_not_expanded_without_bound() {
+    let (atoll, mut client) = start();
+    run(&mut client, "CREATE ENDPOINT POST '/count' AS SELECT jsonb_array_length(:request_body) AS n");
+    let body = format!("[{}1]", "1e1000,".repeat(1_000_000));
+    let answer = request(atoll.http_address(), &["POST /count", "Content-Type: application/json"], body.as_bytes());
+    assert_eq!(answer.expect("an answer").field("sqlstate").as_deref(), Some("54000"));
+}

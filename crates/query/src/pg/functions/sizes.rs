@@ -1,0 +1,328 @@
+//! Size checks for functions whose result can be far larger than their arguments.
+//!
+//! Invariant: DataFusion's function is called only after the size of its result was estimated. Each value is limited
+//! by [`check_value_size`], and the values of one batch together by [`MAX_BATCH_BYTES`].
+
+use crate::read::external;
+use atoll_model::{Error, ErrorKind, check_value_size};
+use datafusion::arrow::array::{Array, ArrayRef, AsArray};
+use datafusion::arrow::datatypes::{DataType, FieldRef};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::execution::{FunctionRegistry, SessionState};
+use datafusion::functions_aggregate::string_agg::string_agg_udaf;
+use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
+use datafusion::logical_expr::{
+    Accumulator, AggregateUDF, AggregateUDFImpl, ColumnarValue, GroupsAccumulator, ReturnFieldArgs, ReversedUDAF,
+    ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
+};
+use datafusion::physical_expr::expressions::Literal;
+use std::sync::Arc;
+
+/// Most bytes that one call may read or return for a batch of rows.
+const MAX_BATCH_BYTES: usize = 1 << 30;
+
+/// Bytes that an array element is assumed to take at least.
+const ELEMENT_BYTES: usize = 8;
+
+/// Checks the bytes that a call needs for one batch.
+///
+/// # Errors
+/// 54000.
+pub(super) fn check_batch_size(bytes: usize) -> atoll_model::Result<()> {
+    if bytes <= MAX_BATCH_BYTES {
+        return Ok(());
+    }
+    Err(Error::new(ErrorKind::ProgramLimit, "requested length too large")
+        .detail(format!("A function may process at most {MAX_BATCH_BYTES} bytes for one batch of rows.")))
+}
+
+/// Checks the size of arguments that are about to be copied into `rows` rows.
+///
+/// # Errors
+/// 54000.
+pub(super) fn check_arguments(args: &[ColumnarValue], rows: usize) -> atoll_model::Result<()> {
+    let size = |arg: &ColumnarValue| match arg {
+        // A list may be a slice of a much larger buffer.
+        ColumnarValue::Scalar(ScalarValue::List(list)) => bytes(&leaves(list.values())).saturating_mul(rows),
+        ColumnarValue::Scalar(value) => value.size().saturating_mul(rows),
+        ColumnarValue::Array(array) => bytes(&leaves(array)),
+    };
+    check_batch_size(args.iter().map(size).fold(0, usize::saturating_add))
+}
+
+/// Replaces DataFusion's amplifying functions by checked ones.
+///
+/// # Errors
+/// If DataFusion lacks one of them.
+pub(super) fn register(state: &mut SessionState) -> Result<()> {
+    for (name, growth) in [
+        ("replace", Growth::Replace),
+        ("repeat", Growth::Repeat),
+        ("lpad", Growth::Pad),
+        ("rpad", Growth::Pad),
+        ("array_to_string", Growth::Join),
+        ("array_repeat", Growth::Fill { element: 0 }),
+        ("array_resize", Growth::Fill { element: 2 }),
+        ("array_replace_all", Growth::ReplaceElements),
+        ("array_replace_n", Growth::ReplaceElements),
+        ("range", Growth::Range),
+        ("generate_series", Growth::Range),
+    ] {
+        let inner = state.udf(name)?;
+        state.register_udf(Arc::new(ScalarUDF::from(SizeChecked { inner, growth })))?;
+    }
+    state.register_udaf(Arc::new(AggregateUDF::from(StringAgg { inner: string_agg_udaf() })))?;
+    Ok(())
+}
+
+/// The innermost elements of an array of lists, or the array itself.
+fn leaves(array: &ArrayRef) -> ArrayRef {
+    let Some(list) = array.as_list_opt::<i32>() else { return array.clone() };
+    let (start, end) = (list.value_offsets()[0] as usize, list.value_offsets()[list.len()] as usize);
+    leaves(&list.values().slice(start, end - start))
+}
+
+fn bytes(array: &ArrayRef) -> usize {
+    array.to_data().get_slice_memory_size().unwrap_or(0)
+}
+
+/// The arguments of a call for one row. A constant is an array of one value. NULL reads as empty or zero.
+struct Arguments<'a> {
+    arrays: &'a [ArrayRef],
+    row: usize,
+}
+
+impl Arguments<'_> {
+    fn get(&self, at: usize) -> Option<(&ArrayRef, usize)> {
+        let array = self.arrays.get(at)?;
+        let row = if array.len() == 1 { 0 } else { self.row };
+        array.is_valid(row).then_some((array, row))
+    }
+
+    fn text(&self, at: usize) -> &str {
+        let Some((array, row)) = self.get(at) else { return "" };
+        match array.data_type() {
+            DataType::Utf8 => array.as_string::<i32>().value(row),
+            DataType::LargeUtf8 => array.as_string::<i64>().value(row),
+            DataType::Utf8View => array.as_string_view().value(row),
+            _ => "",
+        }
+    }
+
+    /// An integer, or a date, timestamp or interval in nanoseconds.
+    fn number(&self, at: usize) -> Option<i128> {
+        const DAY: i128 = 86_400_000_000_000;
+        let (array, row) = self.get(at)?;
+        Some(match ScalarValue::try_from_array(array, row).ok()? {
+            ScalarValue::Int64(n) | ScalarValue::TimestampNanosecond(n, _) => i128::from(n?),
+            ScalarValue::TimestampMicrosecond(n, _) => i128::from(n?) * 1000,
+            ScalarValue::Date32(days) => i128::from(days?) * DAY,
+            ScalarValue::IntervalMonthDayNano(Some(span)) => {
+                (i128::from(span.months) * 28 + i128::from(span.days)) * DAY + i128::from(span.nanoseconds)
+            }
+            _ => return None,
+        })
+    }
+
+    fn count(&self, at: usize) -> usize {
+        to_count(self.number(at).unwrap_or(0))
+    }
+
+    /// The number of elements in an array argument.
+    fn elements(&self, at: usize) -> usize {
+        self.get(at).map_or(0, |(array, row)| leaves(&array.slice(row, 1)).len())
+    }
+
+    /// The bytes that an argument takes as an array element.
+    fn element_bytes(&self, at: usize) -> usize {
+        self.get(at).map_or(0, |(array, row)| bytes(&leaves(&array.slice(row, 1)))).max(ELEMENT_BYTES)
+    }
+}
+
+fn to_count(number: i128) -> usize {
+    usize::try_from(number.max(0)).unwrap_or(usize::MAX)
+}
+
+/// How a function's result grows with its arguments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Growth {
+    Replace,
+    Repeat,
+    Pad,
+    Join,
+    /// The second argument counts copies of the argument at `element`.
+    Fill {
+        element: usize,
+    },
+    ReplaceElements,
+    Range,
+}
+
+impl Growth {
+    /// The approximate bytes that the function adds for one row.
+    fn estimate(self, args: &Arguments<'_>) -> usize {
+        match self {
+            Growth::Replace => {
+                let (text, from) = (args.text(0), args.text(1));
+                let added = args.text(2).len().saturating_sub(from.len());
+                let at_most = (text.len() / from.len().max(1)).saturating_mul(added);
+                // Searching twice is only worth it if the result could be large.
+                if at_most <= 4096 { at_most } else { text.matches(from).count().saturating_mul(added) }
+            }
+            Growth::Repeat => args.text(0).len().saturating_mul(args.count(1)),
+            Growth::Pad => args.count(1).saturating_mul(if args.text(2).is_ascii() { 1 } else { 4 }),
+            Growth::Join => args.elements(0).saturating_mul(args.text(1).len() + args.text(2).len()),
+            Growth::Fill { element } => args.count(1).saturating_mul(args.element_bytes(element)),
+            Growth::ReplaceElements => args.elements(0).saturating_mul(args.element_bytes(2)),
+            Growth::Range => {
+                let span = match args.arrays.len() {
+                    1 => args.number(0),
+                    _ => args.number(0).zip(args.number(1)).map(|(start, stop)| stop - start),
+                };
+                let steps = span.and_then(|span| span.checked_div(args.number(2).unwrap_or(1)));
+                to_count(steps.unwrap_or(0)).saturating_mul(ELEMENT_BYTES)
+            }
+        }
+    }
+}
+
+/// One of DataFusion's functions, with a size check before each call.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct SizeChecked {
+    inner: Arc<ScalarUDF>,
+    growth: Growth,
+}
+
+impl ScalarUDFImpl for SizeChecked {
+    fn name(&self) -> &str {
+        self.inner.name()
+    }
+
+    fn aliases(&self) -> &[String] {
+        self.inner.aliases()
+    }
+
+    fn signature(&self) -> &Signature {
+        self.inner.signature()
+    }
+
+    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        self.inner.return_type(types)
+    }
+
+    fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
+        self.inner.return_field_from_args(args)
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let (mut arrays, mut rows) = (vec![], 1);
+        for arg in &args.args {
+            arrays.push(match arg {
+                ColumnarValue::Scalar(value) => value.to_array()?,
+                ColumnarValue::Array(array) => {
+                    rows = array.len();
+                    array.clone()
+                }
+            });
+        }
+        let mut total = 0;
+        for row in 0..rows {
+            let size = self.growth.estimate(&Arguments { arrays: &arrays, row });
+            check_value_size(size).map_err(external)?;
+            total += size;
+        }
+        check_batch_size(total).map_err(external)?;
+        self.inner.invoke_with_args(args)
+    }
+}
+
+/// Longest delimiter of `string_agg` that is left to the memory pool, which counts only the values that are collected.
+const SHORT_DELIMITER: usize = 64;
+
+/// DataFusion's `string_agg`, with a limit on the bytes that a long delimiter adds.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct StringAgg {
+    inner: Arc<AggregateUDF>,
+}
+
+/// The delimiter's length, unless it is short.
+fn long_delimiter(args: &AccumulatorArgs<'_>) -> Option<usize> {
+    let delimiter = args.exprs.get(1)?.downcast_ref::<Literal>()?.value().try_as_str()??;
+    (delimiter.len() > SHORT_DELIMITER).then_some(delimiter.len())
+}
+
+impl AggregateUDFImpl for StringAgg {
+    fn name(&self) -> &str {
+        self.inner.name()
+    }
+
+    fn signature(&self) -> &Signature {
+        self.inner.signature()
+    }
+
+    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        self.inner.return_type(types)
+    }
+
+    fn state_fields(&self, args: StateFieldsArgs<'_>) -> Result<Vec<FieldRef>> {
+        self.inner.state_fields(args)
+    }
+
+    fn accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
+        let delimiter = long_delimiter(&args);
+        let inner = self.inner.accumulator(args)?;
+        let Some(delimiter) = delimiter else { return Ok(inner) };
+        Ok(Box::new(DelimiterCounter { inner, delimiter, values: 0 }))
+    }
+
+    fn reverse_expr(&self) -> ReversedUDAF {
+        ReversedUDAF::Reversed(Arc::new(AggregateUDF::from(self.clone())))
+    }
+
+    fn groups_accumulator_supported(&self, args: AccumulatorArgs<'_>) -> bool {
+        long_delimiter(&args).is_none() && self.inner.groups_accumulator_supported(args)
+    }
+
+    fn create_groups_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn GroupsAccumulator>> {
+        self.inner.create_groups_accumulator(args)
+    }
+}
+
+#[derive(Debug)]
+struct DelimiterCounter {
+    inner: Box<dyn Accumulator>,
+    delimiter: usize,
+    values: usize,
+}
+
+impl DelimiterCounter {
+    fn count(&mut self, arrays: &[ArrayRef]) -> Result<()> {
+        // With DISTINCT or ORDER BY, a partial state is a list of the values.
+        self.values += arrays.first().map(leaves).map_or(0, |values| values.len() - values.logical_null_count());
+        check_value_size(self.values.saturating_mul(self.delimiter)).map_err(external)
+    }
+}
+
+impl Accumulator for DelimiterCounter {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.count(values)?;
+        self.inner.update_batch(values)
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        self.count(states)?;
+        self.inner.merge_batch(states)
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        self.inner.state()
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        self.inner.evaluate()
+    }
+
+    fn size(&self) -> usize {
+        self.inner.size() + self.values * self.delimiter
+    }
+}

@@ -1,0 +1,83 @@
+//! A bound on the size of a logical plan, checked before anything else walks it.
+//!
+//! A WITH query or a view is copied to each place that reads it, and a filter that is pushed through a projection gets
+//! a copy of each column's expression. Both grow exponentially when they are stacked.
+//!
+//! Invariant: the check visits at most [`MAX_NODES`] nodes, however large the expanded plan is.
+
+use super::error::external;
+use atoll_model::{Error, ErrorKind};
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::{DataFusionError, Result};
+use datafusion::logical_expr::{Expr, LogicalPlan};
+
+/// Most nodes of a plan with its subqueries.
+const MAX_NODES: usize = 50_000;
+
+/// Most expression nodes that pushing one condition down may add to it.
+const MAX_INLINED: usize = 1_000_000;
+
+/// Checks a plan that is not optimized yet.
+///
+/// # Errors
+/// 54000.
+pub(crate) fn check(plan: &LogicalPlan) -> Result<()> {
+    column_sizes(plan, &mut 0).map(drop)
+}
+
+fn too_complex(detail: String) -> DataFusionError {
+    let error = Error::new(ErrorKind::ProgramLimit, "statement is too complex").detail(detail);
+    external(error.hint("Store intermediate results in a table."))
+}
+
+/// For each output column, the expression nodes that a pushed-down reference to it gains. Missing entries are zero.
+fn column_sizes(plan: &LogicalPlan, nodes: &mut usize) -> Result<Vec<usize>> {
+    *nodes += 1;
+    if *nodes > MAX_NODES {
+        return Err(too_complex(format!("With views and WITH queries expanded, its plan has over {MAX_NODES} nodes.")));
+    }
+    plan.apply_subqueries(|subquery| column_sizes(subquery, nodes).map(|_| TreeNodeRecursion::Continue))?;
+    let mut inputs = vec![];
+    for input in plan.inputs() {
+        let mut sizes = column_sizes(input, nodes)?;
+        sizes.resize(input.schema().fields().len(), 0);
+        inputs.push((input.schema(), sizes));
+    }
+    // An expression's own nodes, and those that its columns add.
+    let measure = |expr: &Expr| -> Result<(usize, usize)> {
+        let (mut own, mut inlined) = (0, 0usize);
+        expr.apply(|e| {
+            own += 1;
+            if let Expr::Column(column) = e {
+                let size = inputs.iter().find_map(|(schema, sizes)| Some(sizes[schema.maybe_index_of_column(column)?]));
+                inlined = inlined.saturating_add(size.unwrap_or(0));
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        Ok((own, inlined))
+    };
+    if matches!(plan, LogicalPlan::Filter(_) | LogicalPlan::Join(_)) {
+        plan.apply_expressions(|condition| {
+            if measure(condition)?.1 > MAX_INLINED {
+                return Err(too_complex(format!(
+                    "With computed columns expanded, a condition has over {MAX_INLINED} parts."
+                )));
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+    }
+    match plan {
+        LogicalPlan::Projection(projection) => projection
+            .expr
+            .iter()
+            .map(|expr| measure(expr).map(|(own, inlined)| inlined.saturating_add(own - 1)))
+            .collect(),
+        LogicalPlan::Filter(_)
+        | LogicalPlan::Join(_)
+        | LogicalPlan::Sort(_)
+        | LogicalPlan::Distinct(_)
+        | LogicalPlan::Union(_)
+        | LogicalPlan::SubqueryAlias(_) => Ok(inputs.iter().flat_map(|(_, sizes)| sizes).copied().collect()),
+        _ => Ok(vec![]),
+    }
+}
