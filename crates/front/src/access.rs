@@ -61,6 +61,11 @@ impl Access {
         self.database.borrow().is_ok()
     }
 
+    /// The database, if it can be used without waiting.
+    pub(crate) fn current(&self) -> Option<Arc<dyn Database>> {
+        self.database.borrow().as_ref().ok().cloned()
+    }
+
     /// Whether statements are answered at this moment.
     ///
     /// # Errors

@@ -26,8 +26,10 @@ pub struct Record {
     pub offset: i64,
     /// Its timestamp: microseconds since 1970.
     pub time: i64,
-    /// What it says.
-    pub value: Vec<u8>,
+    /// The record's key, if it has one.
+    pub key: Option<Vec<u8>>,
+    /// The payload. `None` for a tombstone, which marks its key as deleted.
+    pub value: Option<Vec<u8>>,
 }
 
 /// What a reader has come to.
@@ -53,7 +55,8 @@ pub trait Broker: Send + Sync {
     /// Sends records, and returns when all replicas in sync have them.
     ///
     /// # Errors
-    /// `ProgramLimit`: one is too large; `StatementCompletionUnknown` (indeterminate): some may have arrived. After any other, none has.
+    /// `ProgramLimit`: one is too large; `InvalidParameterValue`: the broker has rejected them;
+    /// `StatementCompletionUnknown` (indeterminate): some may have arrived. After any other, none has.
     async fn send(&self, topic: &str, records: Vec<NewRecord>) -> Result<()>;
 
     /// Begins to read each partition at an offset.

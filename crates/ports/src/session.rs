@@ -50,6 +50,28 @@ pub trait Database: Send + Sync {
     fn answered(&self, endpoint: atoll_model::RelationId, took: std::time::Duration, failed: bool) {
         let _ = (endpoint, took, failed);
     }
+
+    /// The metrics of the consumers that run on this node.
+    fn consumer_metrics(&self) -> Vec<ConsumerMetrics> {
+        vec![]
+    }
+}
+
+/// The progress of one consumer.
+#[derive(Clone, Debug, Default)]
+pub struct ConsumerMetrics {
+    /// The consumer's name.
+    pub name: String,
+    /// The estimated number of waiting events, once it is known.
+    pub waiting: Option<u64>,
+    /// The age of the oldest waiting event, once it is known.
+    pub lag_seconds: Option<f64>,
+    /// True while an error keeps the consumer from making progress.
+    pub failing: bool,
+    /// Events that were processed on this node.
+    pub done: u64,
+    /// Events that were dead-lettered on this node.
+    pub rejected: u64,
 }
 
 /// Which objects are meant.

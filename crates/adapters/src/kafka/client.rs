@@ -50,7 +50,9 @@ impl Context {
             Some(code @ (Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed)) => {
                 (ErrorKind::InsufficientPrivilege, code.to_string())
             }
-            Some(code @ Code::MessageSizeTooLarge) => (ErrorKind::ProgramLimit, code.to_string()),
+            Some(code @ (Code::MessageSizeTooLarge | Code::MessageBatchTooLarge)) => {
+                (ErrorKind::ProgramLimit, code.to_string())
+            }
             // The library tells of the same failure twice a minute.
             _ => match self.last.lock().clone().filter(|failure| failure.at.elapsed() < Duration::from_secs(40)) {
                 Some(Failure { code: Code::Authentication, reason, .. }) => (ErrorKind::InvalidPassword, reason),
@@ -62,6 +64,45 @@ impl Context {
         let why = why.split(" (after ").next().unwrap_or_default();
         Error::new(kind, format!("topic \"{topic}\" at site \"{site}\": {why}"))
     }
+
+    /// Like [`Context::explain`], for the error of a record that was sent.
+    pub(super) fn explain_delivery(&self, topic: &str, error: &KafkaError) -> Error {
+        let Some(code) = error.rdkafka_error_code().filter(|code| is_invalid_record(*code)) else {
+            return self.explain(topic, error);
+        };
+        let message = format!("site \"{}\" rejected an event for topic \"{topic}\": {code}", self.site);
+        Error::new(ErrorKind::InvalidParameterValue, message)
+            .hint("Check the topic's configuration at the broker. A compacted topic needs a key: PARTITION BY HASH.")
+    }
+}
+
+/// True if the broker returns this code only for records that it has not stored.
+pub(super) fn is_rejection(code: Code) -> bool {
+    is_invalid_record(code)
+        || matches!(
+            code,
+            Code::MessageSizeTooLarge
+                | Code::MessageBatchTooLarge
+                | Code::TopicAuthorizationFailed
+                | Code::ClusterAuthorizationFailed
+        )
+}
+
+/// True if the code says that the topic does not accept the record, or the batch that contained it.
+fn is_invalid_record(code: Code) -> bool {
+    matches!(
+        code,
+        Code::InvalidRecord
+            | Code::InvalidDifferentRecord
+            | Code::InvalidMessage
+            | Code::InvalidMessageSize
+            | Code::InvalidTimestamp
+            | Code::InvalidTopic
+            | Code::InvalidRequiredAcks
+            | Code::PolicyViolation
+            | Code::UnsupportedCompressionType
+            | Code::UnsupportedForMessageFormat
+    )
 }
 
 impl ClientContext for Context {

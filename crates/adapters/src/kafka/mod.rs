@@ -4,6 +4,7 @@
 //! down is an error after which nothing arrives; only one that goes down meanwhile leaves the outcome unknown.
 
 mod client;
+mod delivery;
 mod options;
 mod reader;
 
@@ -11,12 +12,12 @@ use async_trait::async_trait;
 use atoll_model::{Error, ErrorKind, Result, Site};
 use atoll_ports::broker::{Broker, NewRecord, Reader};
 use client::{Client, Context, PATIENCE, blocking};
-use futures::future::try_join_all;
+use delivery::deliver;
 use parking_lot::Mutex;
 use rdkafka::ClientConfig;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
-use rdkafka::producer::{FutureProducer, FutureRecord, Producer as _};
+use rdkafka::producer::{FutureProducer, Producer as _};
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,9 +25,6 @@ use std::time::{Duration, Instant};
 
 /// Bytes of a record's key and value at most: with its frame, what brokers take unless they are told otherwise.
 const RECORD_BYTES: usize = 999_000;
-
-/// Records of one call that are on their way at a time.
-const IN_FLIGHT: usize = 10_000;
 
 /// For how long it is believed that a topic is there.
 const RECENT: Duration = Duration::from_secs(1);
@@ -107,25 +105,6 @@ impl Kafka {
     }
 }
 
-async fn deliver(producer: &Producer, topic: &str, records: &[NewRecord]) -> KafkaResult<()> {
-    let mut deliveries = Vec::with_capacity(records.len());
-    for NewRecord { key, value } in records {
-        let partition = key.is_none().then_some(0);
-        let mut record = FutureRecord { key: key.as_ref(), partition, ..FutureRecord::to(topic).payload(value) };
-        let delivery = loop {
-            match producer.send_result(record) {
-                Ok(delivery) => break delivery,
-                // What is queued is delivered or times out.
-                Err((KafkaError::MessageProduction(Code::QueueFull), again)) => record = again,
-                Err((error, _)) => return Err(error),
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        };
-        deliveries.push(async { delivery.await.map_err(|_| KafkaError::Canceled)?.map_err(|(error, _)| error) });
-    }
-    try_join_all(deliveries).await.map(drop)
-}
-
 #[async_trait]
 impl Broker for Kafka {
     async fn create(&self, topic: &str, count: u32, retention: Option<Duration>) -> Result<()> {
@@ -169,19 +148,18 @@ impl Broker for Kafka {
             self.ask(topic, partitions).await?;
         }
         let producer = self.producer()?;
-        for some in records.chunks(IN_FLIGHT) {
-            deliver(&producer, topic, some).await.map_err(|error| {
-                let cause = self.context.explain(topic, &error);
-                self.replace(&producer, &cause);
-                let is_refused = matches!(cause.kind(), ErrorKind::InsufficientPrivilege | ErrorKind::ProgramLimit);
-                if is_refused && records.len() == 1 {
-                    return cause;
-                }
-                let message = format!("it is not known which of the events have arrived: {}", cause.message());
-                Error::new(ErrorKind::StatementCompletionUnknown, message).indeterminate()
-            })?;
-        }
-        Ok(())
+        deliver(&producer, topic, &records).await.map_err(|failure| {
+            let cause = self.context.explain_delivery(topic, &failure.error);
+            self.replace(&producer, &cause);
+            if !failure.is_uncertain && failure.delivered == 0 {
+                return cause;
+            }
+            // The broker has no transaction to roll back, so a partial success is not a clean failure either.
+            let message = format!("it is not known which of the events have arrived: {}", cause.message());
+            Error::new(ErrorKind::StatementCompletionUnknown, message)
+                .detail(format!("The broker acknowledged {} of {} events.", failure.delivered, records.len()))
+                .indeterminate()
+        })
     }
 
     async fn read(&self, topic: &str, offsets: &[i64]) -> Result<Box<dyn Reader>> {

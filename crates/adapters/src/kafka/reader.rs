@@ -76,10 +76,10 @@ impl State {
         {
             match event {
                 Ok(message) => {
-                    let value = message.payload().unwrap_or_default().to_vec();
+                    let (key, value) = (message.key().map(<[u8]>::to_vec), message.payload().map(<[u8]>::to_vec));
                     let time = message.timestamp().to_millis().unwrap_or_default().clamp(0, LAST_MILLISECOND) * 1000;
-                    bytes += value.len();
-                    records.push(Record { partition: message.partition(), offset: message.offset(), time, value });
+                    bytes += message.key_len() + message.payload_len();
+                    records.push(Record { partition: message.partition(), offset: message.offset(), time, key, value });
                 }
                 Err(KafkaError::PartitionEOF(partition)) => _ = self.ended.insert(partition),
                 // One broker of several, or the group that is not used.

@@ -9,7 +9,7 @@ use atoll_e2e::wire::Client;
 use rdkafka::ClientConfig;
 use rdkafka::mocking::MockCluster;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer as _, ThreadedProducer};
-use rdkafka::types::RDKafkaRespErr;
+use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -176,6 +176,62 @@ fn a_gap_stops_the_consumer_until_it_is_told_to_go_on() {
     run(&mut client, &advice[0]);
     becomes(&mut client, "SELECT count(*), max(n) FROM done", &["9,20"]);
     becomes(&mut client, STATE, &["0,0,-"]);
+}
+
+#[test]
+fn a_recreated_topic_stops_the_consumer_and_the_hint_reads_it_from_the_start() {
+    let (_old, _atoll, mut client) = start(1);
+    consume_numbers(&mut client);
+    run(&mut client, "INSERT INTO events VALUES (1), (2), (3)");
+    becomes(&mut client, "SELECT count(*) FROM done", &["3"]);
+    // The mock cannot delete a topic, so a second cluster has the new one.
+    let new: Kafka = MockCluster::new(1).expect("a mock cluster");
+    new.create_topic("events", 1, 1).expect("a topic");
+    let producer = producer(&new, ("acks", "all"));
+    send(&producer, [number(4)]);
+    run(&mut client, &format!("ALTER SITE bus OPTIONS (SET url 'kafka://{}')", new.bootstrap_servers()));
+    becomes(&mut client, "SELECT last_error LIKE '%recreated%' FROM atoll.consumers", &["t"]);
+    // It stays stopped when the new topic grows beyond its offset.
+    send(&producer, (5..=8).map(number));
+    becomes(&mut client, "SELECT last_error LIKE '%offsets 0 to 5%' FROM atoll.consumers", &["t"]);
+    let hint = rows(&mut client, "SELECT split_part(last_error, 'without them: ', 2) FROM atoll.consumers");
+    assert_eq!(hint, ["ALTER CONSUMER c SEEK PARTITION 0 TO 0"]);
+    run(&mut client, &hint[0]);
+    becomes(&mut client, "SELECT count(*), sum(n) FROM done", &["8,36"]);
+    becomes(&mut client, STATE, &["0,0,-"]);
+}
+
+#[test]
+fn a_record_that_the_broker_rejects_is_a_definite_error() {
+    let (kafka, _atoll, mut client) = start(1);
+    consume_numbers(&mut client);
+    for code in [RDKafkaRespErr::RD_KAFKA_RESP_ERR_INVALID_RECORD, RDKafkaRespErr::RD_KAFKA_RESP_ERR_INVALID_TIMESTAMP]
+    {
+        kafka.request_errors(RDKafkaApiKey::Produce, &[code]);
+        assert_eq!(refused(&mut client, "INSERT INTO events VALUES (1)").0, "22023", "{code:?}");
+    }
+    run(&mut client, "INSERT INTO events VALUES (2)");
+    assert_eq!(rows(&mut client, "SELECT n FROM events"), ["2"]);
+}
+
+#[test]
+fn dead_letters_keep_their_keys() {
+    let (kafka, _atoll, mut client) = start(1);
+    run(&mut client, "CREATE TOPIC events (a text, b text, n int) PARTITION BY HASH (b, a) TABLESPACE bus");
+    run(&mut client, "CREATE TABLE done (n int NOT NULL)");
+    run(&mut client, "CREATE CONSUMER c ON events AS INSERT INTO done SELECT n FROM events");
+    // The key has the topic's column order, not that of PARTITION BY.
+    run(&mut client, "INSERT INTO events VALUES ('x', 'y', NULL)");
+    let producer = producer(&kafka, ("acks", "all"));
+    let tombstone = BaseRecord::<str, str>::to("events").key("gone");
+    producer.send(tombstone).map_err(|(error, _)| error).expect("room in the queue");
+    producer.flush(PATIENCE).expect("it is delivered");
+    let rejected = "SELECT record_key, reason LIKE '%tombstone%\"gone\"%', retry FROM atoll.rejected_c \
+                    ORDER BY record_offset";
+    let expected = ["\\x782c79,f,f", "\\x676f6e65,t,f"];
+    becomes(&mut client, rejected, &expected);
+    run(&mut client, "ALTER CONSUMER c RETRY");
+    becomes(&mut client, rejected, &expected);
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod blobs;
 mod clients;
 mod cluster;
 mod command_line;
+mod consumer_batches;
 mod consumers;
 mod crash;
 mod cuts;

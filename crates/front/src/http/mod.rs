@@ -11,6 +11,7 @@ mod built_in;
 mod carried;
 mod cluster;
 mod console;
+mod consumers;
 mod data;
 mod endpoints;
 mod entry;
@@ -151,6 +152,7 @@ impl IntoResponse for Failure {
 
 #[derive(Clone)]
 struct Observed {
+    access: Access,
     process: Arc<dyn Process>,
     metrics: Option<PrometheusHandle>,
 }
@@ -200,6 +202,9 @@ async fn metrics_text(State(observed): State<Observed>) -> impl IntoResponse {
     let mut text = observed.metrics.as_ref().map(PrometheusHandle::render).unwrap_or_default();
     cluster::write_gauges(&observed.process.nodes(), &mut text);
     groups::write_metrics(&observed.process.groups().await, &mut text);
+    if let Some(database) = observed.access.current() {
+        consumers::write_metrics(&database.consumer_metrics(), &mut text);
+    }
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)
 }
 
@@ -284,7 +289,7 @@ fn router(
     let readiness = get(ready).with_state(access.clone());
     let with_database = from_fn_with_state(access.clone(), entry::with_database);
     let description = Description::openapi();
-    let endpoints = Arc::new(Endpoints { queries: queries.clone(), access, description });
+    let endpoints = Arc::new(Endpoints { queries: queries.clone(), access: access.clone(), description });
     Router::new()
         .route("/status", get(status))
         .route("/metrics", get(metrics_text))
@@ -292,7 +297,7 @@ fn router(
         .route("/select-quorum", post(groups::select_quorum))
         .route("/timestamp", get(cluster::timestamp).post(cluster::timestamps))
         .route_layer(observers)
-        .with_state(Observed { process, metrics })
+        .with_state(Observed { access, process, metrics })
         .route("/query", post(query::query).with_state(queries.clone()).route_layer(with_database.clone()))
         .route("/blobs", post(blobs::add).with_state(queries.clone()).route_layer(with_database.clone()))
         .route("/blobs/{id}", get(blobs::get).with_state(queries).route_layer(with_database.clone()))

@@ -127,7 +127,9 @@ impl ConsumerDefinition {
             NewColumn::required("value", SqlType::Bytea),
             NewColumn::required("retry", SqlType::Bool),
         ];
-        let rejected = table(self.rejected(), [record, reason()].concat(), &["partition", "record_offset"]);
+        // Tables from older releases lack this column, so it must stay the last.
+        let key = vec![NewColumn { not_null: false, ..NewColumn::required("record_key", SqlType::Bytea) }];
+        let rejected = table(self.rejected(), [record, reason(), key].concat(), &["partition", "record_offset"]);
         [table(self.waiting(), offsets, &["partition"]), rejected]
     }
 }

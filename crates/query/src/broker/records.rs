@@ -36,7 +36,8 @@ pub(super) fn record(topic: &Table, at: &BrokerTopic, row: &[Value]) -> Result<N
 /// # Errors
 /// Of the classes 22 and 23: why it is none.
 pub(crate) fn event(topic: &Table, at: &BrokerTopic, record: &Record) -> Result<Row> {
-    let json = std::str::from_utf8(&record.value)
+    let Some(payload) = &record.value else { return Err(tombstone(record)) };
+    let json = std::str::from_utf8(payload)
         .map_err(|_| Error::new(ErrorKind::InvalidEncoding, "the record is no JSON: it is not UTF-8"))?;
     let JsonParts::Members(fields) = json_parts(json.trim_start_matches('\u{feff}'))? else {
         return Err(Error::new(ErrorKind::InvalidText, "the record is no JSON object"));
@@ -64,6 +65,17 @@ pub(crate) fn event(topic: &Table, at: &BrokerTopic, record: &Record) -> Result<
         }
     }
     Ok(row)
+}
+
+/// The error names the key, because a dead-letter table from an older release has no column for it.
+fn tombstone(record: &Record) -> Error {
+    let error = Error::new(ErrorKind::InvalidText, "the record is a tombstone and has no value");
+    let Some(key) = &record.key else { return error };
+    let shown = match std::str::from_utf8(key) {
+        Ok(key) if !key.contains('\0') => key.to_owned(),
+        _ => text::to_text(&SqlType::Bytea, &Value::Bytea(key.clone())),
+    };
+    error.detail(format!("Its key is \"{shown}\"."))
 }
 
 /// What a column is where a record does not say.

@@ -113,7 +113,8 @@ impl Binder<'_> {
                 let message = format!("topic \"{}\" is at no broker, and has no offsets", definition.topic);
                 return Err(Error::new(ErrorKind::WrongObjectType, message));
             }
-            (Again::Rejected, Some(_)) => vec![format!("UPDATE {rejected} SET retry = true")],
+            // A record without a value can never become an event, and it keeps its reason.
+            (Again::Rejected, Some(_)) => vec![format!("UPDATE {rejected} SET retry = true WHERE value <> ''::bytea")],
             (Again::All, Some(_)) => vec![format!("DELETE FROM {waiting}"), format!("DELETE FROM {rejected}")],
             (Again::From(offsets), Some(_)) => {
                 // Before the consumer has first asked the broker, its partitions are not known.
@@ -122,10 +123,11 @@ impl Binder<'_> {
                     sql: format!("SELECT 1 FROM {waiting} HAVING max(partition) < {partition}"),
                     error: Error::new(ErrorKind::UndefinedObject, format!("there is no partition {partition}")),
                 }));
+                // A negative end stops the consumer after its topic was recreated, until SEEK says where to continue.
                 let seek = |(partition, offset): &(u64, u64)| {
                     format!(
-                        "INSERT INTO {waiting} VALUES ({partition}, {offset}, {offset}, now()) \
-                         ON CONFLICT (partition) DO UPDATE SET next_offset = {offset}, since = now()"
+                        "INSERT INTO {waiting} VALUES ({partition}, {offset}, 0, now()) ON CONFLICT (partition) \
+                         DO UPDATE SET next_offset = {offset}, end_offset = greatest(end_offset, 0), since = now()"
                     )
                 };
                 offsets.iter().map(seek).collect()

@@ -113,7 +113,7 @@ impl Plan {
                 }
                 Some(old) => {
                     if let Action::Update(update) = &self.action {
-                        if affected.iter().any(|a| table.key_of(a) == table.key_of(&old)) {
+                        if !cx.repeats_upserts && affected.iter().any(|a| table.key_of(a) == table.key_of(&old)) {
                             return Err(Error::new(
                                 ErrorKind::Cardinality,
                                 "ON CONFLICT DO UPDATE command cannot affect row a second time",

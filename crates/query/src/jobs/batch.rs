@@ -1,16 +1,24 @@
 //! One transaction of a consumer: some events cease to wait, and what its statements make of them is committed with that.
+//!
+//! Invariant: the result equals running the statements once per event, in order, however events are grouped into
+//! transactions.
 
+use super::batch_plan::BatchPlan;
 use crate::clock;
 use crate::pg::parse;
 use crate::rows;
 use crate::session::context::types_of;
-use crate::session::{Shared, SqlSession};
+use crate::session::{Events, Shared, SqlSession};
 use atoll_model::{Catalog, Consumer, Error, ErrorKind, Result, Row, SqlType, Value};
 use atoll_ports::session::{Execution, Parsed, Session};
-use datafusion::catalog::TableProvider;
 use futures::TryStreamExt as _;
-use metrics::{counter, gauge};
 use std::sync::Arc;
+
+/// The most events in a transaction that runs the statements once per event. This bounds how long it holds its locks.
+const MAX_UNBATCHED_EVENTS: usize = 100;
+
+/// The most events in a transaction whose plan may split them into many small batches.
+const MAX_SPLIT_EVENTS: usize = 1000;
 
 /// What runs a consumer's statements.
 pub(super) struct Batch<'c> {
@@ -27,7 +35,7 @@ pub(super) trait Source<E>: Send + Sync {
         batch: &Batch<'_>,
         session: &mut SqlSession,
         events: &[E],
-    ) -> impl Future<Output = Result<Arc<dyn TableProvider>>> + Send;
+    ) -> impl Future<Output = Result<Events>> + Send;
 
     /// Sets one aside.
     fn reject(
@@ -47,10 +55,19 @@ pub(super) trait Source<E>: Send + Sync {
 impl Batch<'_> {
     /// Works on events in their order. One bad event must not keep the others from that: it is looked for by halves.
     pub(super) async fn work_on<E: Sync>(&self, source: &mut impl Source<E>, events: &[E]) -> Result<()> {
-        let mut parts = vec![events];
-        while let Some(part) = parts.pop().filter(|part| !part.is_empty()) {
+        if events.is_empty() {
+            return Ok(());
+        }
+        let plan = self.session()?.batch_plan(self.catalog, self.consumer)?;
+        let per_transaction = match &plan {
+            None => MAX_UNBATCHED_EVENTS,
+            Some(plan) if plan.may_split() => MAX_SPLIT_EVENTS,
+            Some(_) => events.len(),
+        };
+        let mut parts: Vec<&[E]> = events.chunks(per_transaction).rev().collect();
+        while let Some(part) = parts.pop() {
             let mut session = self.session()?;
-            let done = self.run_statements(&mut session, source, part).await;
+            let done = self.run_statements(&mut session, source, plan.as_ref(), part).await;
             let failed = match (ended(session, done).await, part) {
                 (Ok(()), _) => 0,
                 (Err(error), [event]) if is_about_events(&error) => {
@@ -70,22 +87,27 @@ impl Batch<'_> {
         Ok(())
     }
 
-    async fn run_statements<E>(&self, session: &mut SqlSession, source: &impl Source<E>, events: &[E]) -> Result<()> {
-        let definition = &self.consumer.definition;
-        let rows = source.take(self, session, events).await?;
-        for statement in &definition.statements {
-            session.run_for_events(statement, &definition.topic, &rows).await?;
-        }
-        Ok(())
+    async fn run_statements<E>(
+        &self,
+        session: &mut SqlSession,
+        source: &impl Source<E>,
+        plan: Option<&BatchPlan>,
+        events: &[E],
+    ) -> Result<()> {
+        let events = source.take(self, session, events).await?;
+        session.check_plan(self.catalog, self.consumer, plan)?;
+        session.process_events(&self.consumer.definition, plan, &events).await?;
+        // DDL can commit until the statements have locked their tables.
+        session.check_plan(self.catalog, self.consumer, plan)
     }
 
     fn count(&self, events: usize, rejected: usize) {
         let definition = &self.consumer.definition;
         self.engine.jobs.works(self.consumer.waiting);
-        for (outcome, events) in [("done", events - rejected), ("rejected", rejected)] {
-            counter!("atoll_consumer_events_total", "consumer" => definition.name.clone(), "outcome" => outcome)
-                .increment(events as u64);
-        }
+        self.engine.jobs.consumers.update(self.consumer, |metrics| {
+            metrics.done += (events - rejected) as u64;
+            metrics.rejected += rejected as u64;
+        });
         if rejected > 0 {
             tracing::warn!(
                 consumer = definition.name,
@@ -98,10 +120,12 @@ impl Batch<'_> {
 
     /// Sets the metrics: so many events wait, the oldest since then.
     pub(super) fn show_backlog(&self, waiting: u64, since: Option<i64>) {
-        let (name, lag) = (&self.consumer.definition.name, since.map_or(0.0, clock::seconds_since));
+        let lag = since.map_or(0.0, clock::seconds_since);
         self.engine.tallies.history.lags(lag);
-        gauge!("atoll_consumer_lag_seconds", "consumer" => name.clone()).set(lag);
-        gauge!("atoll_consumer_waiting_events", "consumer" => name.clone()).set(waiting as f64);
+        self.engine.jobs.consumers.update(self.consumer, |metrics| {
+            metrics.waiting = Some(waiting);
+            metrics.lag_seconds = Some(lag);
+        });
     }
 
     /// A session with the privileges of the consumer's owner.

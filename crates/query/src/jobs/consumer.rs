@@ -6,10 +6,9 @@ use super::batch::{Batch, Source, ended, parsed, reason, run};
 use super::subscription::Subscription;
 use crate::ddl::quoted;
 use crate::pg::uuids;
-use crate::session::{Event, Shared, SqlSession};
+use crate::session::{Event, Events, Shared, SqlSession};
 use atoll_model::{Catalog, Consumer, EVENT_ID, Error, ErrorKind, RelationId, Result, SqlType, Table, Value};
-use datafusion::catalog::TableProvider;
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
@@ -55,6 +54,12 @@ impl Place {
             _ => (None, true),
         }
     }
+
+    /// True if a search near the position has found signs that ALTER CONSUMER queued older events again.
+    fn is_rewound(&self, found: &[Event], is_full: bool) -> bool {
+        let Some(last) = &self.last else { return false };
+        found.iter().any(|event| event.id == *last) || (is_full && found.last().is_some_and(|event| event.id < *last))
+    }
 }
 
 /// Works for one consumer, until it is dropped or another node leads.
@@ -77,7 +82,7 @@ pub(super) async fn work(engine: Weak<Shared>, id: RelationId) {
             None => once(&batch, &mut place).await,
         };
         let fails = is_idle.is_err() || engine.jobs.trouble(of).is_some();
-        metrics::gauge!("atoll_consumer_failing", "consumer" => consumer.definition.name.clone()).set(u8::from(fails));
+        engine.jobs.consumers.update(consumer, |metrics| metrics.failing = fails);
         match is_idle {
             Ok(is_idle) => {
                 if is_idle {
@@ -112,8 +117,15 @@ async fn once(batch: &Batch<'_>, place: &mut Place) -> Result<bool> {
     let (behind, is_first) = place.next();
     let began = Instant::now();
     let mut session = batch.session()?;
-    let events = session.events_behind(consumer, behind.as_deref(), most(engine, catalog, consumer)).await;
+    let limit = most(engine, catalog, consumer);
+    let events = session.events_behind(consumer, behind.as_deref(), limit).await;
     let events = ended(session, events).await?;
+    let is_full = events.len() == limit;
+    if !is_first && place.is_rewound(&events, is_full) {
+        // The older events must be processed first.
+        place.last = None;
+        return Ok(false);
+    }
     if is_first {
         (place.looked_back, place.looking_back_takes) = (Instant::now(), began.elapsed());
     }
@@ -122,7 +134,9 @@ async fn once(batch: &Batch<'_>, place: &mut Place) -> Result<bool> {
     for part in events.chunk_by(lie_close) {
         batch.work_on(&mut Waiting, part).await?;
     }
-    place.last = place.last.take().max(events.last().map(|last| last.id.clone()));
+    let last = events.last().map(|last| last.id.clone());
+    // After a full batch more events may follow it directly, even if the position was already further ahead.
+    place.last = if is_full { last } else { place.last.take().max(last) };
     Ok(events.is_empty())
 }
 
@@ -134,12 +148,7 @@ fn lie_close(event: &Event, next: &Event) -> bool {
 struct Waiting;
 
 impl Source<Event> for Waiting {
-    async fn take(
-        &self,
-        batch: &Batch<'_>,
-        session: &mut SqlSession,
-        events: &[Event],
-    ) -> Result<Arc<dyn TableProvider>> {
+    async fn take(&self, batch: &Batch<'_>, session: &mut SqlSession, events: &[Event]) -> Result<Events> {
         session.take_events(batch.consumer, events).await
     }
 

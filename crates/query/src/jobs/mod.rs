@@ -4,8 +4,10 @@
 //! into each other's way.
 
 mod batch;
+pub(crate) mod batch_plan;
 pub(crate) mod blobs;
 mod consumer;
+mod consumer_stats;
 pub(crate) mod offsets;
 mod refresh;
 mod retention;
@@ -13,7 +15,8 @@ mod subscription;
 
 use crate::session::Shared;
 use atoll_model::{Error, RelationId};
-use metrics::{describe_counter, describe_gauge};
+use consumer_stats::ConsumerStats;
+use metrics::describe_counter;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -36,6 +39,8 @@ pub(crate) struct Jobs {
     troubles: Mutex<BTreeMap<RelationId, String>>,
     /// What materialized views have read when they were last refreshed.
     read: Mutex<BTreeMap<RelationId, refresh::Read>>,
+    /// The metrics of consumers.
+    pub(crate) consumers: ConsumerStats,
 }
 
 impl Jobs {
@@ -80,12 +85,8 @@ fn start(
 
 /// Works until the engine is gone.
 pub(crate) async fn run(engine: Weak<Shared>) {
-    describe_gauge!("atoll_consumer_waiting_events", "Events that wait for a consumer, about");
-    describe_gauge!("atoll_consumer_lag_seconds", "Age of the oldest event that waits for a consumer");
-    describe_gauge!("atoll_consumer_failing", "1 while a consumer cannot work");
     describe_counter!("atoll_cache_hits_total", "Queries that were given an answer that was kept");
     describe_counter!("atoll_cache_misses_total", "Queries whose answer could have been kept, and was not there");
-    describe_counter!("atoll_consumer_events_total", "Events that a consumer has worked on, or set aside");
     describe_counter!("atoll_refresh_fragments_total", "Fragments that a refresh has read, or whose part was kept");
     let working: Arc<Mutex<BTreeSet<RelationId>>> = Arc::default();
     let (mut cleaned, mut swept, mut known) = (Instant::now(), None::<Instant>, None);
@@ -96,6 +97,8 @@ pub(crate) async fn run(engine: Weak<Shared>) {
             engine.tallies.history.tick(crate::clock::now());
             if known.replace(catalog.version) != Some(catalog.version) {
                 engine.tallies.retain(&catalog);
+                engine.jobs.consumers.retain(&catalog);
+                engine.jobs.troubles.lock().retain(|id, _| catalog.tables.contains_key(id));
             }
             if let Ok(services) = engine.outside.services() {
                 services.retain(&catalog.services.values().map(|site| &**site).collect::<Vec<_>>());

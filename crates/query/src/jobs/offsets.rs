@@ -9,12 +9,15 @@ use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// The stored end of a partition whose offsets belong to a topic that has since been recreated or truncated.
+pub(super) const INVALIDATED: i64 = -1;
+
 /// Where a consumer is in one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Position {
     /// The first offset that waits.
     pub(super) next: i64,
-    /// The partition's end, when it was last asked for.
+    /// The partition's end, when it was last asked for, or [`INVALIDATED`].
     pub(super) end: i64,
     /// About when the record at `next` has come: microseconds since 1970.
     pub(super) since: i64,

@@ -4,16 +4,15 @@
 //! dropped, and the next one begins at the stored offsets. Where the broker has lost what waits, it stops and says so.
 
 use super::batch::{Batch, Source, ended, parsed, reason, run};
-use super::offsets::{self, Position, Positions, taken_by_another};
+use super::offsets::{self, INVALIDATED, Position, Positions, taken_by_another};
 use crate::broker;
 use crate::clock;
 use crate::ddl::quoted;
 use crate::pg::functions::definitions::quote_ident;
-use crate::session::{SqlSession, events_table, relation_of};
+use crate::session::{Events, SqlSession, events_table};
 use atoll_model::{BrokerTopic, Error, ErrorKind, Result, Row, SqlType, Table, Value};
 use atoll_ports::broker::{Broker, Reader, Record};
 use atoll_ports::site::RowChange;
-use datafusion::catalog::TableProvider;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,6 +21,9 @@ const SURVEY: Duration = Duration::from_secs(1);
 
 /// Records that are tried again at once.
 const AGAIN: usize = 100;
+
+/// The last column of the dead-letter table, unless an older release created the table.
+const RECORD_KEY: &str = "record_key";
 
 /// A consumer's way through a topic.
 pub(super) struct Subscription {
@@ -55,6 +57,10 @@ fn decoded(batch: &Batch<'_>, records: Vec<Record>) -> Result<Vec<Decoded>> {
     Ok(records.into_iter().map(with_event).collect())
 }
 
+fn has_key_column(rejected: &Table) -> bool {
+    rejected.position_of(RECORD_KEY).is_some()
+}
+
 fn next_offsets(positions: &Positions) -> Vec<i64> {
     positions.values().map(|position| position.next).collect()
 }
@@ -82,7 +88,10 @@ impl Subscription {
         batch.work_on(&mut this.positions, &decoded(batch, fetched.records)?).await?;
         // Behind the last records there may be offsets without any.
         let mut passed = this.positions.clone();
-        passed.values_mut().zip(fetched.offsets).for_each(|(position, offset)| position.next = offset);
+        for (position, offset) in passed.values_mut().zip(fetched.offsets) {
+            position.next = offset;
+            position.end = position.end.max(offset);
+        }
         store(batch, &this.positions, &passed).await?;
         Ok(Subscription { positions: passed, ..this })
     }
@@ -107,19 +116,27 @@ async fn survey(batch: &Batch<'_>, broker: &dyn Broker, at: &BrokerTopic) -> Res
     let mut session = batch.session()?;
     let stored = offsets::read(&session.begin_statement().await?, batch.consumer).await;
     let stored = ended(session, stored).await?;
+    let extents = broker.extents(&at.name).await?;
+    // A partition's end never moves backwards within one topic. If one has, no partition's offset can be trusted.
+    let is_recreated =
+        (0..).zip(&extents).any(|(partition, extent)| stored.get(&partition).is_some_and(|old| extent.end < old.end));
     let (mut positions, mut gaps, mut seeks) = (Positions::new(), vec![], vec![]);
-    for (partition, extent) in (0..).zip(broker.extents(&at.name).await?) {
+    for (partition, extent) in (0..).zip(extents) {
         let new = Position { next: extent.start, end: extent.start, since: clock::now() };
         let old = stored.get(&partition).copied().unwrap_or(new);
         let begins_to_wait = old.end <= old.next && old.next < extent.end;
         let since = if begins_to_wait { new.since } else { old.since };
-        positions.insert(partition, Position { end: extent.end, since, ..old });
-        if !(extent.start..=extent.end).contains(&old.next) {
+        // The mark is stored, so the consumer stays stopped when the new topic grows beyond the old offsets.
+        let is_invalidated = is_recreated || old.end == INVALIDATED;
+        let end = if is_invalidated { INVALIDATED } else { extent.end };
+        positions.insert(partition, Position { end, since, ..old });
+        if is_invalidated || !(extent.start..=extent.end).contains(&old.next) {
             gaps.push(format!(
                 "partition {partition} has offsets {} to {}, and {} is next",
                 extent.start, extent.end, old.next
             ));
-            seeks.push(format!("PARTITION {partition} TO {}", old.next.min(extent.end).max(extent.start)));
+            let resume = if is_invalidated { extent.start } else { old.next.min(extent.end).max(extent.start) };
+            seeks.push(format!("PARTITION {partition} TO {resume}"));
         }
     }
     store(batch, &stored, &positions).await?;
@@ -129,8 +146,14 @@ async fn survey(batch: &Batch<'_>, broker: &dyn Broker, at: &BrokerTopic) -> Res
         return Ok(positions);
     }
     let (name, gaps, seeks) = (quote_ident(&batch.consumer.definition.name), gaps.join("; "), seeks.join(", "));
+    let cause = if positions.values().any(|position| position.end == INVALIDATED) {
+        " because it was recreated or truncated, and the following SEEK reads all records that it has now"
+    } else {
+        ""
+    };
     let message = format!(
-        "topic \"{}\" at site \"{}\" has lost records ({gaps}); to go on without them: ALTER CONSUMER {name} SEEK {seeks}",
+        "topic \"{}\" at site \"{}\" has lost records ({gaps}){cause}; \
+         to go on without them: ALTER CONSUMER {name} SEEK {seeks}",
         at.name, at.site
     );
     Err(Error::new(ErrorKind::NotInPrerequisiteState, message))
@@ -139,16 +162,19 @@ async fn survey(batch: &Batch<'_>, broker: &dyn Broker, at: &BrokerTopic) -> Res
 /// Works on the records that were set aside and are to be tried again.
 async fn retry(batch: &Batch<'_>) -> Result<()> {
     let rejected = quoted(&batch.consumer.definition.rejected());
+    let has_keys = batch.catalog.tables.get(&batch.consumer.rejected).is_some_and(|table| has_key_column(table));
+    let key = if has_keys { RECORD_KEY } else { "NULL::bytea" };
     let find = format!(
-        "SELECT partition, record_offset, record_at, value FROM {rejected} WHERE retry \
+        "SELECT partition, record_offset, record_at, value, {key} FROM {rejected} WHERE retry \
          ORDER BY partition, record_offset LIMIT {AGAIN}"
     );
     loop {
         let mut session = batch.session()?;
         let found = run(&mut *session, parsed(&find)?, &[]).await;
-        let record = |row: Row| match <[Value; 4]>::try_from(row) {
-            Ok([Value::Int4(partition), Value::Int8(offset), Value::TimestampTz(time), Value::Bytea(value)]) => {
-                Ok(Record { partition, offset, time, value })
+        let record = |row: Row| match <[Value; 5]>::try_from(row) {
+            Ok([Value::Int4(partition), Value::Int8(offset), Value::TimestampTz(time), Value::Bytea(value), key]) => {
+                let key = if let Value::Bytea(key) = key { Some(key) } else { None };
+                Ok(Record { partition, offset, time, key, value: Some(value) })
             }
             _ => Err(Error::internal("a record that was set aside is not what it should be")),
         };
@@ -161,12 +187,12 @@ async fn retry(batch: &Batch<'_>) -> Result<()> {
 }
 
 /// Sets those records aside that are no events, and gives the others.
-async fn events(batch: &Batch<'_>, session: &mut SqlSession, records: &[Decoded]) -> Result<Arc<dyn TableProvider>> {
+async fn events(batch: &Batch<'_>, session: &mut SqlSession, records: &[Decoded]) -> Result<Events> {
     for (record, error) in records.iter().filter_map(|(record, event)| Some((record, event.as_ref().err()?))) {
         set_aside(batch, session, record, error).await?;
     }
-    let events: Vec<&Row> = records.iter().filter_map(|(_, event)| event.as_ref().ok()).collect();
-    relation_of(topic(batch)?.0, &events)
+    let rows = records.iter().filter_map(|(_, event)| event.as_ref().ok().cloned()).collect();
+    Ok(Events { topic: topic(batch)?.0.clone(), rows })
 }
 
 async fn set_aside(batch: &Batch<'_>, session: &mut SqlSession, record: &Record, error: &Error) -> Result<()> {
@@ -175,9 +201,13 @@ async fn set_aside(batch: &Batch<'_>, session: &mut SqlSession, record: &Record,
     let mut new = vec![Value::Int4(record.partition), Value::Int8(record.offset)];
     // It is there already if the consumer was led back to it.
     let old = txn.find_unique(&table, None, &new).await?;
-    new.extend([Value::TimestampTz(record.time), Value::Bytea(record.value.clone()), Value::Bool(false)]);
+    let value = record.value.clone().unwrap_or_default();
+    new.extend([Value::TimestampTz(record.time), Value::Bytea(value), Value::Bool(false)]);
     new.push(Value::TimestampTz(clock::now()));
     new.extend(reason(error));
+    if has_key_column(&table) {
+        new.push(record.key.clone().map_or(Value::Null, Value::Bytea));
+    }
     let change = match old {
         Some((_, old)) => RowChange::Update { old, new },
         None => RowChange::Insert(new),
@@ -233,12 +263,7 @@ impl Queue for Retried {
 }
 
 impl<Q: Queue> Source<Decoded> for Q {
-    async fn take(
-        &self,
-        batch: &Batch<'_>,
-        session: &mut SqlSession,
-        records: &[Decoded],
-    ) -> Result<Arc<dyn TableProvider>> {
+    async fn take(&self, batch: &Batch<'_>, session: &mut SqlSession, records: &[Decoded]) -> Result<Events> {
         self.remove(batch, session, records).await?;
         events(batch, session, records).await
     }

@@ -50,6 +50,8 @@ pub(crate) struct StatementContext {
     pub(crate) params: Arc<[Value]>,
     pub(crate) canceller: Arc<Canceller>,
     pub(crate) sequences: Arc<Mutex<SequenceValues>>,
+    /// ON CONFLICT DO UPDATE may change a row more than once, because each row stands for a statement of its own.
+    pub(crate) repeats_upserts: bool,
 }
 
 impl StatementContext {

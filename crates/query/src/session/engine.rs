@@ -18,7 +18,7 @@ use atoll_model::{Blob, Catalog, CatalogVersion, Error, ErrorKind, RelationId, R
 use atoll_ports::cluster::Cluster;
 use atoll_ports::objects::ObjectStore;
 use atoll_ports::services::Services;
-use atoll_ports::session::{Canceller, Credentials, Database, Notice, Objects, Session, Startup};
+use atoll_ports::session::{Canceller, ConsumerMetrics, Credentials, Database, Notice, Objects, Session, Startup};
 use datafusion::execution::SessionState;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -274,6 +274,11 @@ impl Database for SqlEngine {
 
     fn answered(&self, endpoint: RelationId, took: Duration, failed: bool) {
         self.0.tallies.count_request(endpoint, took, failed);
+    }
+
+    fn consumer_metrics(&self) -> Vec<ConsumerMetrics> {
+        // A former leader must not keep reporting its last values.
+        if self.0.cluster.leads() { self.0.jobs.consumers.snapshot(&self.0.cluster.catalog()) } else { vec![] }
     }
 
     fn has_password(&self) -> bool {

@@ -4,11 +4,14 @@ use super::SqlSession;
 use super::bound::Bound as BoundStatement;
 use crate::broker::visible;
 use crate::dml;
+use crate::jobs::batch_plan::BatchPlan;
 use crate::jobs::offsets::taken_by_another;
 use crate::pg::parse::{self, Statement};
 use crate::read;
 use crate::rows;
-use atoll_model::{Consumer, ConsumerDefinition, Error, ErrorKind, RelationId, Result, Row, SqlType, Table, Value};
+use atoll_model::{
+    Catalog, Consumer, ConsumerDefinition, Deferral, Error, ErrorKind, RelationId, Result, Row, SqlType, Table, Value,
+};
 use atoll_ports::cluster::{FragmentRef, TableLock, Transaction};
 use atoll_ports::session::Execution;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange, ScanRequest};
@@ -31,6 +34,13 @@ pub(crate) struct Event {
     pub(crate) id: String,
     /// The position of the fragment in which it is, and waits.
     at: usize,
+}
+
+/// The rows of events, in the order in which a consumer must process them.
+pub(crate) struct Events {
+    /// The definition that the rows match.
+    pub(crate) topic: Arc<Table>,
+    pub(crate) rows: Vec<Row>,
 }
 
 impl SqlSession {
@@ -62,11 +72,7 @@ impl SqlSession {
     ///
     /// # Errors
     /// `SerializationFailure`: somebody else has taken one of them.
-    pub(crate) async fn take_events(
-        &mut self,
-        consumer: &Consumer,
-        events: &[Event],
-    ) -> Result<Arc<dyn TableProvider>> {
+    pub(crate) async fn take_events(&mut self, consumer: &Consumer, events: &[Event]) -> Result<Events> {
         let txn = self.begin_statement().await?;
         let (topic, waiting) = (events_table(&txn, consumer.topic)?, events_table(&txn, consumer.waiting)?);
         txn.lock_table(&waiting, TableLock::Write).await?;
@@ -90,13 +96,79 @@ impl SqlSession {
             let is_one = |row: &Row| matches!(key.first().map(|at| &row[*at]), Some(Value::Text(id)) if ids.contains(id.as_str()));
             taken.extend(scan_rows(&txn, &topic, at, range, None).await?.into_iter().filter(is_one));
         }
-        relation_of(&topic, &taken)
+        // Each fragment has returned its own events in order, but those of different fragments interleave.
+        if let Some(&key) = topic.key_positions().first() {
+            taken.sort_by(|a, b| id_text(&a[key]).cmp(id_text(&b[key])));
+        }
+        Ok(Events { topic, rows: taken })
     }
 
-    /// Runs a statement of a consumer for events.
-    pub(crate) async fn run_for_events(
+    /// Returns `None` if the consumer must run once per event.
+    pub(crate) fn batch_plan(&self, catalog: &Catalog, consumer: &Consumer) -> Result<Option<BatchPlan>> {
+        let state = self.state(&self.catalog(), false)?;
+        Ok(BatchPlan::of(catalog, state.scalar_functions(), consumer))
+    }
+
+    /// Checks that a consumer and its plan, which were read from `catalog`, still hold in the transaction's catalog.
+    ///
+    /// # Errors
+    /// `SerializationFailure`: they do not.
+    pub(crate) fn check_plan(&self, catalog: &Catalog, consumer: &Consumer, plan: Option<&BatchPlan>) -> Result<()> {
+        let current = self.catalog();
+        if current.version == catalog.version {
+            return Ok(());
+        }
+        let is_same = current.consumers.get(&consumer.id).is_some_and(|now| now.definition == consumer.definition);
+        if is_same && self.batch_plan(&current, consumer)?.as_ref() == plan {
+            return Ok(());
+        }
+        let message =
+            format!("consumer \"{}\" or one of its tables was changed concurrently", consumer.definition.name);
+        Err(Error::new(ErrorKind::SerializationFailure, message))
+    }
+
+    /// Runs a consumer's statements with the effect of running them once per event, in order.
+    pub(crate) async fn process_events(
+        &mut self,
+        consumer: &ConsumerDefinition,
+        plan: Option<&BatchPlan>,
+        events: &Events,
+    ) -> Result<()> {
+        let batches: Vec<&[Row]> = match plan {
+            Some(plan) => plan.split(&events.rows),
+            None => events.rows.chunks(1).collect(),
+        };
+        let has_deferred_keys = batches.len() > 1 && has_deferred_keys(&self.catalog());
+        for batch in batches {
+            let relation = relation_of(&events.topic, batch)?;
+            // A single event runs the statements as written, so that only their own errors can reject it.
+            let plan = plan.filter(|_| batch.len() > 1);
+            for (at, statement) in consumer.statements.iter().enumerate() {
+                let batch_form = plan.map(|plan| &plan.statements[at]);
+                self.run_for_events(statement, batch_form, &consumer.topic, &relation).await?;
+            }
+            if has_deferred_keys {
+                self.check_deferred_keys().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks deferred foreign keys now, so that a later event in the transaction cannot hide a violation.
+    async fn check_deferred_keys(&mut self) -> Result<()> {
+        let txn = self.begin_statement().await?;
+        let mark = txn.savepoint();
+        txn.set_constraints(None, false).await?;
+        // Restores the constraints' modes for the next event.
+        txn.rollback_to(mark);
+        Ok(())
+    }
+
+    /// Runs a consumer's statement, or its batch form, with the topic's name bound to `events`.
+    async fn run_for_events(
         &mut self,
         statement: &str,
+        batch_form: Option<&Ast>,
         topic: &str,
         events: &Arc<dyn TableProvider>,
     ) -> Result<()> {
@@ -107,10 +179,21 @@ impl SqlSession {
         let txn = self.begin_statement().await?;
         self.authorize(&bound, txn.catalog())?;
         let mut cx = self.context(&txn, &bound, vec![])?;
-        cx.state = Arc::new(read::with_rows(&cx.state, topic, events)?);
+        let mut state = read::with_rows(&cx.state, topic, events)?;
+        if batch_form.is_some() {
+            // Events keep their order only while they stay in one partition.
+            let optimizer = &mut state.config_mut().options_mut().optimizer;
+            optimizer.enable_round_robin_repartition = false;
+            optimizer.repartition_file_scans = false;
+            cx.repeats_upserts = true;
+        }
+        cx.state = Arc::new(state);
         cx.hidden = Arc::new(read::with_rows(&cx.hidden, topic, events)?);
         let began = Instant::now();
-        let done = super::change::changed(&cx, &bound).await;
+        let done = match batch_form {
+            Some(ast) => dml::run(&cx, ast).await,
+            None => super::change::changed(&cx, &bound).await,
+        };
         let done = done.map(|(tag, changed)| Execution::Done { tag, rows: Some(changed.rows) });
         self.engine.tallies.count(&prepared, Some(&txn), &self.used, began, done).map(|_| ())
     }
@@ -122,7 +205,7 @@ impl SqlSession {
         let catalog = txn.catalog();
         let topic = catalog.table(&consumer.topic).filter(|table| catalog.topics.contains_key(&table.id));
         let Some(topic) = topic else { return Ok(()) };
-        let (mark, nothing) = (txn.savepoint(), relation_of(topic, &Vec::<Row>::new())?);
+        let (mark, nothing) = (txn.savepoint(), relation_of(topic, &[])?);
         for statement in &consumer.statements {
             if let Statement::Sql(ast) = changing(statement)?
                 && let Ast::Insert(Insert { table: TableObject::TableName(name), .. }) = &*ast
@@ -132,7 +215,7 @@ impl SqlSession {
                     .detail("The broker cannot commit together with the consumer's position."));
             }
             // Places in it are none in what the client has sent.
-            self.run_for_events(statement, &topic.name, &nothing).await.map_err(Error::without_position)?;
+            self.run_for_events(statement, None, &topic.name, &nothing).await.map_err(Error::without_position)?;
         }
         txn.rollback_to(mark);
         Ok(())
@@ -163,6 +246,14 @@ fn id(text: &str) -> Value {
     Value::Text(text.to_owned())
 }
 
+fn id_text(id: &Value) -> &str {
+    if let Value::Text(text) = id { text } else { "" }
+}
+
+fn has_deferred_keys(catalog: &Catalog) -> bool {
+    catalog.tables.values().flat_map(|table| &table.foreign_keys).any(|key| key.deferral == Deferral::Deferred)
+}
+
 /// A topic, or a table of its consumer.
 pub(crate) fn events_table(txn: &Arc<dyn Transaction>, id: RelationId) -> Result<Arc<Table>> {
     let table = txn.catalog().tables.get(&id).cloned();
@@ -170,7 +261,7 @@ pub(crate) fn events_table(txn: &Arc<dyn Transaction>, id: RelationId) -> Result
 }
 
 /// Rows of a topic as a relation.
-pub(crate) fn relation_of(topic: &Table, events: &[impl AsRef<[Value]>]) -> Result<Arc<dyn TableProvider>> {
+fn relation_of(topic: &Table, events: &[Row]) -> Result<Arc<dyn TableProvider>> {
     let schema = rows::schema_of(visible(topic).map(|column| (column.name.as_str(), &column.ty)));
     let types: Vec<SqlType> = visible(topic).map(|column| column.ty.clone()).collect();
     let batch = rows::to_batch(&schema, &types, events)?;

@@ -51,7 +51,7 @@ mod wildcards;
 
 pub(crate) use engine::Shared;
 pub use engine::{EngineOptions, SqlEngine};
-pub(crate) use events::{Event, events_table, relation_of, scan_rows};
+pub(crate) use events::{Event, Events, events_table, scan_rows};
 pub(crate) use tallies::StatementTotals;
 pub(crate) use tally::Totals;
 
@@ -182,6 +182,7 @@ impl SqlSession {
             params: params.into(),
             canceller: self.canceller.clone(),
             sequences: self.sequences.clone(),
+            repeats_upserts: false,
         })
     }
 

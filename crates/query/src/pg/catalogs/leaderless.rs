@@ -93,7 +93,7 @@ fn tombstones(catalog: &Catalog, copy: &CopyInfo, all: &[CopyInfo]) -> Row {
 }
 
 /// Of the tables that the session may read: these are their values.
-async fn lost_updates(Asking { cluster, session }: Asking) -> Vec<Row> {
+async fn lost_updates(Asking { cluster, session, .. }: Asking) -> Vec<Row> {
     let (catalog, mut rows) = (cluster.catalog(), vec![]);
     let micros = |time: u64| i64::try_from(time).ok();
     for table in catalog.tables.values().filter(|table| table.leaderless().is_some()) {

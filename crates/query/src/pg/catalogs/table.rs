@@ -1,5 +1,6 @@
 //! A system table: its columns, and a function that makes its rows.
 
+use crate::jobs::batch_plan::ScalarFunctions;
 use crate::pg::functions::{SessionAccess, SessionHooks};
 use crate::pg::{OID, VECTOR};
 use crate::read::AtollTable;
@@ -43,6 +44,8 @@ pub struct Asking {
     pub cluster: Arc<dyn Cluster>,
     /// The session, where there is one.
     pub session: Option<Arc<dyn SessionAccess>>,
+    /// The planner's scalar functions.
+    pub functions: ScalarFunctions,
 }
 
 /// How rows are made.
@@ -296,7 +299,10 @@ impl TableProvider for SystemTable {
             Rows::Known(rows) => {
                 rows(&Source { catalog: &self.catalog, cluster: &self.cluster, views, loads, settings, session: hooks })
             }
-            Rows::Asked(rows) => rows(Asking { cluster: self.cluster.clone(), session: hooks.cloned() }).await,
+            Rows::Asked(rows) => {
+                let functions = session.scalar_functions().clone();
+                rows(Asking { cluster: self.cluster.clone(), session: hooks.cloned(), functions }).await
+            }
         };
         let types: Vec<SqlType> = self.definition.columns.iter().map(|(_, t)| t.clone()).collect();
         let batch = rows::to_batch(&self.schema, &types, &rows).map_err(|e| DataFusionError::External(Box::new(e)))?;

@@ -4,6 +4,7 @@ use super::creation;
 use super::relations::size;
 use super::table::{Asking, Definition, asked, maybe, o, t, table, time};
 use crate::clock;
+use crate::jobs::batch_plan::BatchPlan;
 use crate::jobs::offsets;
 use crate::pg::functions::definitions::quote_ident;
 use crate::pg::uuids;
@@ -60,7 +61,8 @@ pub(super) fn tables() -> Vec<Definition> {
         ),
         asked(
             "consumers",
-            "consumer_id:o name:t topic:t owner:t waiting:l lag_seconds:d rejected:l last_error:t definition:t",
+            "consumer_id:o name:t topic:t owner:t waiting:l lag_seconds:d rejected:l last_error:t definition:t \
+             batched:b",
             |asking| {
                 async move {
                     let catalog = asking.cluster.catalog();
@@ -101,6 +103,7 @@ async fn row(asking: &Asking, catalog: &Catalog, consumer: &Consumer) -> Row {
         rejected.map_or(Value::Null, |(count, _)| rows::number(count)),
         maybe(asking.session.as_ref().and_then(|session| session.trouble_of(consumer.waiting))),
         t(shown(definition)),
+        Value::Bool(BatchPlan::of(catalog, &asking.functions, consumer).is_some()),
     ]
 }
 

@@ -1,0 +1,191 @@
+//! A consumer's result equals that of running its statements once per event, in order, whether it is batched or not.
+
+use atoll_e2e::asking::{becomes, connect, rows, run};
+use atoll_e2e::http::request;
+use atoll_e2e::server::Atoll;
+use atoll_e2e::wire::Client;
+
+const COLUMNS: &str = "k int, v int, op text";
+
+const EVENTS: [&str; 12] = [
+    "(1, 10, 'put')",
+    "(2, 3, 'ref')",
+    "(1, 20, 'put')",
+    "(3, 5, 'put')",
+    "(1, NULL, 'delete')",
+    "(3, -9, 'put')",
+    "(1, 7, 'put')",
+    "(3, 9, 'put')",
+    "(4, 3, 'ref')",
+    "(5, 6, 'ref')",
+    "(6, 1, 'put')",
+    "(2, 2, 'put')",
+];
+
+/// The tables `t` and `u`, and a consumer of the topic `ev` that writes them.
+struct Case {
+    t: &'static str,
+    u: &'static str,
+    rows: &'static str,
+    statements: &'static str,
+}
+
+const KEYED: Case = Case { t: "k int PRIMARY KEY, v bigint", u: "k int, v int", rows: "", statements: "" };
+
+fn create_tables(client: &mut Client, case: &Case) {
+    run(client, &format!("CREATE TABLE t ({}); CREATE TABLE u ({}); {}", case.t, case.u, case.rows));
+}
+
+fn contents(client: &mut Client) -> [Vec<String>; 2] {
+    ["t", "u"].map(|table| rows(client, &format!("SELECT * FROM {table} ORDER BY 1, 2")))
+}
+
+/// Compares each consumer with a client that runs the same statements in one transaction per event.
+fn check(cases: &[Case], batched: &str) {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    for case in cases {
+        let statements = case.statements;
+        create_tables(&mut client, case);
+        run(&mut client, &format!("CREATE TABLE ev ({COLUMNS})"));
+        let mut rejected = 0;
+        for event in EVENTS {
+            let one_event = format!("DELETE FROM ev; INSERT INTO ev VALUES {event}; {statements}");
+            rejected += usize::from(client.query(&one_event).is_err());
+        }
+        let expected = contents(&mut client);
+        run(&mut client, "DROP TABLE ev, u, t");
+
+        create_tables(&mut client, case);
+        run(&mut client, &format!("CREATE TOPIC ev ({COLUMNS}) WITH (fragments = 3)"));
+        run(&mut client, &format!("INSERT INTO ev VALUES {}", EVENTS.join(", ")));
+        run(&mut client, &format!("CREATE CONSUMER c ON ev AS $$ {statements} $$"));
+        becomes(&mut client, "SELECT waiting, last_error FROM atoll.consumers", &["0,-"]);
+        assert_eq!(contents(&mut client), expected, "{statements}");
+        let state = rows(&mut client, "SELECT rejected, batched FROM atoll.consumers");
+        assert_eq!(state, [format!("{rejected},{batched}")], "{statements}");
+        run(&mut client, "DROP TOPIC ev CASCADE");
+        run(&mut client, "DROP TABLE u, t");
+    }
+}
+
+#[test]
+fn statements_that_cannot_be_batched_run_once_per_event() {
+    let cases = [
+        Case {
+            rows: "INSERT INTO t VALUES (1, 0), (2, 0)",
+            statements: "UPDATE t SET v = t.v + e.v FROM ev e WHERE e.k = t.k AND e.op = 'put'",
+            ..KEYED
+        },
+        Case {
+            statements: "INSERT INTO t SELECT k, v FROM ev WHERE op = 'put' ON CONFLICT DO NOTHING; \
+                         DELETE FROM t WHERE k IN (SELECT k FROM ev WHERE op = 'delete')",
+            ..KEYED
+        },
+        Case { statements: "INSERT INTO u VALUES (1, 1)", ..KEYED },
+        Case { statements: "INSERT INTO u SELECT k, (SELECT count(*) FROM u) FROM ev", ..KEYED },
+        Case { statements: "INSERT INTO u SELECT k, row_number() OVER () FROM ev", ..KEYED },
+        Case { statements: "INSERT INTO u SELECT k, v FROM ev LIMIT 1", ..KEYED },
+        Case { statements: "INSERT INTO u SELECT 0, count(*) FROM ev WHERE op = 'put'", ..KEYED },
+        Case { statements: "INSERT INTO u SELECT e.k, u.v FROM ev e LEFT JOIN u ON u.k = e.v", ..KEYED },
+        // A later event must not repair an earlier event's deferred foreign key.
+        Case {
+            u: "k int, v int REFERENCES t DEFERRABLE INITIALLY DEFERRED",
+            statements: "INSERT INTO u SELECT k, v FROM ev WHERE op = 'ref'; \
+                         INSERT INTO t SELECT k + 0, v FROM ev WHERE op = 'put' ON CONFLICT DO NOTHING",
+            ..KEYED
+        },
+    ];
+    check(&cases, "f");
+}
+
+#[test]
+fn batches_give_the_result_of_single_events() {
+    let cases = [
+        Case { u: "id serial, k int", statements: "INSERT INTO u (k) SELECT abs(k) FROM ev", ..KEYED },
+        Case { statements: "INSERT INTO u SELECT DISTINCT k, 0 FROM ev ORDER BY 1", ..KEYED },
+        Case { statements: "INSERT INTO t SELECT k, v FROM ev", ..KEYED },
+        Case { statements: "INSERT INTO t SELECT k, v FROM ev ON CONFLICT DO NOTHING", ..KEYED },
+        Case { statements: "INSERT INTO t SELECT k, v FROM ev ON CONFLICT (k) DO UPDATE SET v = excluded.v", ..KEYED },
+        // The sum of key 3 is negative only in between, and key 1 has a NULL.
+        Case {
+            t: "k int PRIMARY KEY, v bigint CHECK (v >= 0)",
+            statements: "INSERT INTO t SELECT k, sum(v) FROM ev GROUP BY k \
+                         ON CONFLICT (k) DO UPDATE SET v = t.v + excluded.v",
+            ..KEYED
+        },
+        Case {
+            statements: "INSERT INTO t SELECT 0, count(*) FROM ev ON CONFLICT (k) DO UPDATE SET v = t.v + excluded.v",
+            ..KEYED
+        },
+        Case {
+            rows: "INSERT INTO t VALUES (1, 100), (3, 300)",
+            u: "id serial, v bigint",
+            statements: "INSERT INTO u (v) SELECT t.v + e.v FROM ev e JOIN t USING (k)",
+            ..KEYED
+        },
+        // Keys 3 and 6 are referenced before they exist.
+        Case {
+            u: "k int, v int REFERENCES t",
+            statements: "INSERT INTO t SELECT k, v FROM ev WHERE op = 'put' ON CONFLICT DO NOTHING; \
+                         INSERT INTO u SELECT k, v FROM ev WHERE op = 'ref'",
+            ..KEYED
+        },
+    ];
+    check(&cases, "t");
+}
+
+#[test]
+fn the_social_example_is_batched() -> std::io::Result<()> {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    let schema = std::fs::read_to_string(atoll_e2e::repository().join("examples/social/schema.sql"))?;
+    let (tables, consumer) = schema.split_at(schema.find("CREATE CONSUMER").expect("the example has a consumer"));
+    for statement in tables.split(";\n").filter(|statement| statement.contains("CREATE")) {
+        run(&mut client, statement);
+    }
+    run(&mut client, consumer);
+    assert_eq!(rows(&mut client, "SELECT name, batched FROM atoll.consumers"), ["shards,t"]);
+    Ok(())
+}
+
+#[test]
+fn restart_processes_a_long_topic_in_order() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "CREATE TOPIC ev (n int); CREATE TABLE t (id serial PRIMARY KEY, n int)");
+    run(&mut client, "CREATE CONSUMER c ON ev AS INSERT INTO t (n) SELECT n FROM ev");
+    for first in [1, 1201] {
+        run(
+            &mut client,
+            &format!("INSERT INTO ev SELECT n FROM generate_series({first}, {first} + 1199) n ORDER BY n"),
+        );
+        becomes(&mut client, "SELECT count(*) FROM t", &[&(first + 1199).to_string()]);
+    }
+    run(&mut client, "DELETE FROM t");
+    run(&mut client, "ALTER CONSUMER c RESTART");
+    becomes(&mut client, "SELECT count(*) FROM t", &["2400"]);
+    let expected: Vec<String> = (1..=2400).map(|n| n.to_string()).collect();
+    assert_eq!(rows(&mut client, "SELECT n FROM t ORDER BY id"), expected);
+}
+
+#[test]
+fn the_metrics_of_a_dropped_consumer_disappear() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    let series = || {
+        let response = request(atoll.http_address(), &["GET /metrics"], b"").expect("the server responds");
+        String::from_utf8_lossy(&response.body).matches("{consumer=\"c\"").count()
+    };
+    run(&mut client, "CREATE TOPIC ev (n int); CREATE TABLE t (n int)");
+    run(&mut client, "CREATE CONSUMER c ON ev AS INSERT INTO t SELECT n FROM ev");
+    // The first event has been counted by the time the second is processed.
+    for count in ["1", "2"] {
+        run(&mut client, "INSERT INTO ev VALUES (1)");
+        becomes(&mut client, "SELECT count(*) FROM t", &[count]);
+    }
+    assert_eq!(series(), 5);
+    assert!(atoll.metric("atoll_consumer_events_total{consumer=\"c\",outcome=\"done\"}") >= 1.0);
+    run(&mut client, "DROP CONSUMER c");
+    assert_eq!(series(), 0);
+}

@@ -1,0 +1,49 @@
+//! Renders the metrics of consumers in Prometheus' text format.
+//!
+//! Invariant: the series are built from the database's current list for each scrape, so they end with their consumer.
+
+use atoll_ports::session::ConsumerMetrics;
+use std::fmt::Write as _;
+
+/// A gauge's name, help text and value. The value is `None` while it is unknown.
+type Gauge = (&'static str, &'static str, fn(&ConsumerMetrics) -> Option<f64>);
+
+const GAUGES: [Gauge; 3] = [
+    ("atoll_consumer_waiting_events", "Estimated number of events that wait for a consumer", |consumer| {
+        consumer.waiting.map(|events| events as f64)
+    }),
+    ("atoll_consumer_lag_seconds", "Age of the oldest event that waits for a consumer", |consumer| {
+        consumer.lag_seconds
+    }),
+    ("atoll_consumer_failing", "1 while a consumer cannot make progress", |consumer| {
+        Some(f64::from(u8::from(consumer.failing)))
+    }),
+];
+
+const EVENTS: &str = "atoll_consumer_events_total";
+
+/// Appends the series of all consumers to `out`.
+pub(super) fn write_metrics(consumers: &[ConsumerMetrics], out: &mut String) {
+    if consumers.is_empty() {
+        return;
+    }
+    // Writing to a string does not fail.
+    for (name, help, value_of) in GAUGES {
+        let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} gauge");
+        for consumer in consumers {
+            if let Some(value) = value_of(consumer) {
+                let _ = writeln!(out, "{name}{{consumer=\"{}\"}} {value}", label(consumer));
+            }
+        }
+    }
+    let _ = writeln!(out, "# HELP {EVENTS} Events that a consumer has processed or rejected\n# TYPE {EVENTS} counter");
+    for consumer in consumers {
+        for (outcome, count) in [("done", consumer.done), ("rejected", consumer.rejected)] {
+            let _ = writeln!(out, "{EVENTS}{{consumer=\"{}\",outcome=\"{outcome}\"}} {count}", label(consumer));
+        }
+    }
+}
+
+fn label(consumer: &ConsumerMetrics) -> String {
+    consumer.name.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+}
