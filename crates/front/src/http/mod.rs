@@ -11,6 +11,7 @@ mod built_in;
 mod carried;
 mod cluster;
 mod console;
+mod consumers;
 mod data;
 mod endpoints;
 mod entry;
@@ -153,6 +154,7 @@ impl IntoResponse for Failure {
 
 #[derive(Clone)]
 struct Observed {
+    access: Access,
     process: Arc<dyn Process>,
     metrics: Option<PrometheusHandle>,
 }
@@ -203,6 +205,9 @@ async fn metrics_text(State(observed): State<Observed>) -> impl IntoResponse {
     cluster::write_gauges(&observed.process.nodes(), &mut text);
     tables::write_metrics(&observed.process.tables(), &mut text);
     groups::write_metrics(&observed.process.groups().await, &mut text);
+    if let Some(database) = observed.access.current() {
+        consumers::write_metrics(&database.consumer_metrics(), &mut text);
+    }
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)
 }
 
@@ -287,7 +292,7 @@ fn router(
     let readiness = get(ready).with_state(access.clone());
     let with_database = from_fn_with_state(access.clone(), entry::with_database);
     let description = Description::openapi();
-    let endpoints = Arc::new(Endpoints { queries: queries.clone(), access, description });
+    let endpoints = Arc::new(Endpoints { queries: queries.clone(), access: access.clone(), description });
     Router::new()
         .route("/status", get(status))
         .route("/metrics", get(metrics_text))
@@ -295,7 +300,7 @@ fn router(
         .route("/select-quorum", post(groups::select_quorum))
         .route("/timestamp", get(cluster::timestamp).post(cluster::timestamps))
         .route_layer(observers)
-        .with_state(Observed { process, metrics })
+        .with_state(Observed { access, process, metrics })
         .route("/query", post(query::query).with_state(queries.clone()).route_layer(with_database.clone()))
         .route("/blobs", post(blobs::add).with_state(queries.clone()).route_layer(with_database.clone()))
         .route("/blobs/{id}", get(blobs::get).with_state(queries).route_layer(with_database.clone()))
