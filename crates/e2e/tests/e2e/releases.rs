@@ -28,10 +28,20 @@ fn answers(atoll: &Atoll, script: &Path) -> String {
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
+/// The lines of psql's output. Of a `VERIFY` summary only the table and the number of findings are kept: the amount
+/// that was compared depends on the release, not on the data.
+fn comparable(output: &str) -> Vec<String> {
+    let line = |line: &str| match (line.split_once("|||summary|"), line.rsplit_once(", ")) {
+        (Some((table, _)), Some((_, findings))) => format!("{table}: {findings}"),
+        _ => line.to_owned(),
+    };
+    output.lines().map(line).collect()
+}
+
 #[test]
 fn data_of_every_release_opens_whole() {
     let releases = fs::read_dir(atoll_e2e::repository().join("tests/releases")).expect("releases");
-    let mut opened = 0;
+    let mut opened = vec![];
     for release in releases.flatten().filter(|entry| entry.path().is_dir()) {
         for archive in fs::read_dir(release.path()).expect("a release").flatten().map(|entry| entry.path()) {
             if archive.extension().is_none_or(|extension| extension != "gz") {
@@ -43,9 +53,12 @@ fn data_of_every_release_opens_whole() {
             put(&mut atoll, &archive);
             atoll.restart().unwrap_or_else(|e| panic!("{}: {e}", archive.display()));
             let expected = fs::read_to_string(named.with_extension("txt")).expect("its answers");
-            assert_eq!(answers(&atoll, &named.with_extension("sql")), expected, "{}", archive.display());
-            opened += 1;
+            let found = answers(&atoll, &named.with_extension("sql"));
+            assert_eq!(comparable(&found), comparable(&expected), "{}", archive.display());
+            opened.push(release.file_name());
         }
     }
-    assert!(opened > 1, "there are no data directories in tests/releases");
+    for release in ["0175601", "bc3b3e3"] {
+        assert!(opened.iter().any(|name| name == release), "tests/releases has no data directory of {release}");
+    }
 }
