@@ -5,6 +5,7 @@
 use crate::http::Origin;
 use atoll_model::{SqlType, Value as SqlValue, text};
 use base64::Engine as _;
+use chrono::{DateTime, Utc};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::{Request, StatusCode, header};
 use percent_encoding::percent_decode_str;
@@ -18,6 +19,9 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Bytes of an answer at most.
 const ANSWER: usize = 4 << 20;
+
+/// The longest `Retry-After` that is honoured, so that one wrong response cannot stop the log for long.
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 
 /// One entry of the log.
 #[derive(Clone, Debug)]
@@ -41,6 +45,8 @@ pub struct Entry {
 pub enum Undelivered {
     /// They may be sent again.
     ForNow(String),
+    /// The entries may be sent again after the delay that the server gave in `Retry-After`.
+    Throttled(Duration, String),
     /// So many are refused for good; the others have arrived.
     Refused(usize, String),
 }
@@ -104,11 +110,16 @@ impl Collector {
         let exchange = async {
             let (head, body) =
                 self.origin.send(head, &self.url, body.into()).await.map_err(|e| e.to_string())?.into_parts();
-            Ok((head.status, Limited::new(body, ANSWER).collect().await.map_err(|e| e.to_string())?.to_bytes()))
+            Ok((head, Limited::new(body, ANSWER).collect().await.map_err(|e| e.to_string())?.to_bytes()))
         };
         let answer = tokio::time::timeout(PATIENCE, exchange).await.unwrap_or_else(|_| Err("no answer in time".into()));
-        let (status, body) = answer.map_err(Undelivered::ForNow)?;
-        outcome(status, &serde_json::from_slice(&body).unwrap_or_default(), entries.len())
+        let (head, body) = answer.map_err(Undelivered::ForNow)?;
+        let delay =
+            head.headers.get(header::RETRY_AFTER).and_then(|value| retry_after(value.to_str().ok()?, Utc::now()));
+        match (outcome(head.status, &serde_json::from_slice(&body).unwrap_or_default(), entries.len()), delay) {
+            (Err(Undelivered::ForNow(why)), Some(delay)) => Err(Undelivered::Throttled(delay, why)),
+            (outcome, _) => outcome,
+        }
     }
 
     fn otlp(&self, entries: &[Entry]) -> Value {
@@ -146,6 +157,15 @@ impl Collector {
     }
 }
 
+/// Parses a `Retry-After` value, which is a number of seconds or a date. Returns `None` for a date in the past.
+fn retry_after(value: &str, now: DateTime<Utc>) -> Option<Duration> {
+    let delay = match value.trim().parse::<u64>() {
+        Ok(seconds) => Duration::from_secs(seconds),
+        Err(_) => DateTime::parse_from_rfc2822(value.trim()).ok()?.signed_duration_since(now).to_std().ok()?,
+    };
+    Some(delay.min(MAX_RETRY_AFTER))
+}
+
 /// What an answer says of so many entries. Both protocols answer 200 when they have refused some.
 fn outcome(status: StatusCode, answer: &Value, entries: usize) -> Result<(), Undelivered> {
     let passes = |status: u64| matches!(status, 408 | 429 | 502..=504);
@@ -177,6 +197,17 @@ fn outcome(status: StatusCode, answer: &Value, entries: usize) -> Result<(), Und
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn retry_after_is_parsed_and_bounded() {
+        let now = DateTime::from_timestamp(1_704_067_200, 0).expect("the start of 2024");
+        assert_eq!(retry_after("7", now), Some(Duration::from_secs(7)));
+        assert_eq!(retry_after("Mon, 01 Jan 2024 00:00:30 GMT", now), Some(Duration::from_secs(30)));
+        assert_eq!(retry_after("86400", now), Some(MAX_RETRY_AFTER));
+        for ignored in ["Sun, 31 Dec 2023 23:59:59 GMT", "-1", "soon", ""] {
+            assert_eq!(retry_after(ignored, now), None, "{ignored}");
+        }
+    }
 
     #[test]
     fn a_success_may_have_refused_some() {

@@ -1,5 +1,6 @@
 //! Structured logs: one `tracing` subscriber for the process, text or JSON, on standard error; and at a collector, if one is named.
 
+mod escape;
 mod send;
 
 use std::io;
@@ -11,6 +12,7 @@ use tracing_subscriber::prelude::*;
 
 use crate::config::{ConfigError, LogFormat, ServeConfig};
 use crate::term;
+use escape::{EscapedFields, EscapedJson};
 
 /// Installs the subscriber; refuses a filter that does not parse.
 pub fn init(server: &ServeConfig) -> Result<Option<send::Sender>, ConfigError> {
@@ -26,8 +28,10 @@ pub fn init(server: &ServeConfig) -> Result<Option<send::Sender>, ConfigError> {
         .with_writer(io::stderr)
         .with_ansi(term::colours(&io::stderr()));
     let installed = match config.format {
-        LogFormat::Text => builder.finish().with(queue).try_init(),
-        LogFormat::Json => builder.json().flatten_event(true).finish().with(queue).try_init(),
+        LogFormat::Text => builder.fmt_fields(EscapedFields).finish().with(queue).try_init(),
+        LogFormat::Json => {
+            builder.json().flatten_event(true).map_event_format(EscapedJson).finish().with(queue).try_init()
+        }
     };
     installed.map(|()| sender).map_err(|e| ConfigError::Invalid(format!("logging cannot be set up: {e}")))
 }

@@ -67,14 +67,20 @@ async fn send(collector: Collector, mut entries: mpsc::Receiver<Entry>, ends: Ca
             continue;
         }
         let outcome = collector.send(&batch).await;
-        if let (Err(Undelivered::ForNow(why) | Undelivered::Refused(_, why)), false) = (&outcome, told) {
+        if let (Err(Undelivered::ForNow(why) | Undelivered::Throttled(_, why) | Undelivered::Refused(_, why)), false) =
+            (&outcome, told)
+        {
             tracing::warn!(why, "the log does not reach the server that log.send names");
         }
         told = outcome.is_err();
         let refused = match outcome {
             Ok(()) => 0,
             Err(Undelivered::Refused(refused, _)) => refused,
-            Err(Undelivered::ForNow(_)) if ends.is_cancelled() => return,
+            Err(Undelivered::ForNow(_) | Undelivered::Throttled(..)) if ends.is_cancelled() => return,
+            Err(Undelivered::Throttled(delay, _)) => {
+                pause = (2 * pause).min(LONGEST_PAUSE).max(delay);
+                continue;
+            }
             Err(Undelivered::ForNow(_)) => {
                 pause = (2 * pause).min(LONGEST_PAUSE);
                 continue;
@@ -122,7 +128,41 @@ impl Visit for Fields {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::net::TcpListener;
+    use std::time::Instant;
     use tracing_subscriber::prelude::*;
+
+    /// Answers one request with this status line and these headers. Returns the time just before the response.
+    fn respond(listener: &TcpListener, head: &str) -> Instant {
+        let (mut stream, _) = listener.accept().expect("the sender connects");
+        let mut request = BufReader::new(stream.try_clone().expect("a second handle"));
+        request.read_line(&mut String::new()).expect("a request line");
+        let received = Instant::now();
+        let response = format!("HTTP/1.1 {head}\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
+        stream.write_all(response.as_bytes()).expect("the sender waits for the response");
+        // Closing a socket with unread data would reset the connection.
+        let _ = std::io::copy(&mut request, &mut std::io::sink());
+        received
+    }
+
+    #[tokio::test]
+    async fn a_retry_waits_for_retry_after() {
+        for protocol in ["otlp", "elasticsearch"] {
+            let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+            let url = format!("{protocol}+http://{}", listener.local_addr().expect("a bound socket"));
+            let (queue, sender) = to(Collector::open(&url, "test".to_owned()).expect("a valid URL"));
+            tracing::subscriber::with_default(tracing_subscriber::registry().with(queue), || {
+                tracing::info!(target: "test", "an entry");
+            });
+            let delay = tokio::task::spawn_blocking(move || {
+                let throttled = respond(&listener, "429 Too Many Requests\r\nRetry-After: 1");
+                respond(&listener, "200 OK") - throttled
+            });
+            assert!(delay.await.expect("the mock does not panic") >= Duration::from_secs(1), "{protocol}");
+            sender.finish().await;
+        }
+    }
 
     #[test]
     fn a_full_queue_holds_up_nobody() {
