@@ -25,10 +25,12 @@ function hotKeys({ hot_keys }) {
   return keys.slice(0, KEYS).map(({ key, operations }) => ({ key: [key].flat().map(text), operations: Number(operations) }));
 }
 
+const isHidden = ({ bounds }) => bounds.includes('<insufficient privilege>');
+
 function canMerge(a, b) {
   const [hashA, hashB, rangeA, rangeB] = [hashOf(a), hashOf(b), rangeOf(a), rangeOf(b)];
   if (hashA && hashB) return hashA[0] === hashB[0] && 2 * Math.abs(hashA[1] - hashB[1]) === hashA[0];
-  return rangeA && rangeB && (rangeA[1] === rangeB[0] || rangeB[1] === rangeA[0]);
+  return rangeA && rangeB && !isHidden(a) && (rangeA[1] === rangeB[0] || rangeB[1] === rangeA[0]);
 }
 
 function Actions({ table, fragment, all, onRun }) {
@@ -44,7 +46,7 @@ function Actions({ table, fragment, all, onRun }) {
       ${partners.length > 0 && html`
         <${Action} title="Merge" note="Makes one fragment of two, while they are used." onRun=${onRun} field=${{ label: 'With', options: partners }}
           sql=${(other) => `MERGE FRAGMENTS ${name(fragment.name)}, ${name(other)} ${of}`} />`}
-      ${salted && html`<${Action} title="Unsalt" note="Brings the rows of the key together again." onRun=${onRun} sql="ALTER TABLE ${name(table)} UNSALT KEY ${salted}" />`}
+      ${salted && !isHidden(fragment) && html`<${Action} title="Unsalt" note="Brings the rows of the key together again." onRun=${onRun} sql="ALTER TABLE ${name(table)} UNSALT KEY ${salted}" />`}
     </div>`;
 }
 

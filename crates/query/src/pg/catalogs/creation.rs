@@ -1,5 +1,7 @@
 //! The statements that would make a topic or a materialized view anew, at the sites where it lies now.
 
+use super::bounds;
+use super::table::Source;
 use crate::pg::functions::definitions::{self as def, Constraint, quote_ident};
 use atoll_model::{
     Catalog, Column, EVENT_AT, EVENT_ID, Fragmentation, Generated, Materialized, OnReplicaDown, ReadBalance, SiteId,
@@ -7,7 +9,8 @@ use atoll_model::{
 };
 
 /// CREATE TOPIC, and its declared fragments.
-pub(super) fn of_topic(catalog: &Catalog, table: &Table, topic: &Topic) -> String {
+pub(super) fn of_topic(source: &Source<'_>, table: &Table, topic: &Topic) -> String {
+    let catalog = source.catalog;
     let own = table.columns.iter().filter(|c| !c.hidden && c.name != EVENT_ID && c.name != EVENT_AT);
     let mut items: Vec<String> = own.map(column).collect();
     for constraint in def::constraints(table) {
@@ -26,7 +29,7 @@ pub(super) fn of_topic(catalog: &Catalog, table: &Table, topic: &Topic) -> Strin
     let mut options: Vec<String> = period("retention", topic.retention).into_iter().collect();
     let head = format!("CREATE TOPIC {} ({})", quote_ident(&table.name), items.join(", "));
     let Some(broker) = &topic.broker else {
-        return format!("{head}{}{}", placement(catalog, table, options), fragments(catalog, table));
+        return format!("{head}{}{}", placement(catalog, table, options), fragments(source, table));
     };
     options.extend([option("topic", &broker.name), format!("fragments = {}", broker.partitions)]);
     options.extend(broker.ignores_unknown_fields.then(|| option("unknown_fields", "ignore")));
@@ -36,12 +39,13 @@ pub(super) fn of_topic(catalog: &Catalog, table: &Table, topic: &Topic) -> Strin
 }
 
 /// CREATE MATERIALIZED VIEW, and its declared fragments.
-pub(super) fn of_materialized(catalog: &Catalog, table: &Table, view: &Materialized) -> String {
+pub(super) fn of_materialized(source: &Source<'_>, table: &Table, view: &Materialized) -> String {
+    let catalog = source.catalog;
     let name = quote_ident(&table.name);
     let columns: Vec<String> = table.columns.iter().filter(|c| !c.hidden).map(|c| quote_ident(&c.name)).collect();
     let placement = placement(catalog, table, period("refresh", view.refresh).into_iter().collect());
     let head = format!("CREATE MATERIALIZED VIEW {name} ({}){placement} AS {}", columns.join(", "), view.query);
-    let fragments = fragments(catalog, table);
+    let fragments = fragments(source, table);
     match view.as_of {
         None => format!("{head} WITH NO DATA{fragments}"),
         Some(_) if fragments.is_empty() => head,
@@ -91,12 +95,13 @@ fn clauses(key: Option<String>, options: &[String]) -> String {
 }
 
 /// A statement for each declared fragment, each behind a semicolon.
-fn fragments(catalog: &Catalog, table: &Table) -> String {
+fn fragments(source: &Source<'_>, table: &Table) -> String {
+    let catalog = source.catalog;
     if matches!(table.fragmentation, Fragmentation::Derived { .. }) || !def::is_declared(catalog, table) {
         return String::new();
     }
     let statements = table.fragments.partitions().map(|fragment| {
-        let (name, bounds) = (quote_ident(&fragment.name), def::bounds(catalog, table, &fragment.bounds));
+        let (name, bounds) = (quote_ident(&fragment.name), bounds::text(source, table, &fragment.bounds));
         let sites = sites(catalog, fragment.replicas.iter());
         format!(";\nCREATE TABLE {name} PARTITION OF {} {bounds} WITH ({sites})", quote_ident(&table.name))
     });

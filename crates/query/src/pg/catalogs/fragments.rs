@@ -3,7 +3,7 @@
 //! Invariant: keys are values of rows, so only those see them who may read the table.
 
 use super::table::{Definition, Source, o, t, table};
-use crate::pg::functions::{definitions as def, json_text};
+use crate::pg::functions::json_text;
 use crate::rows::number;
 use atoll_model::text::normalise_jsonb;
 use atoll_model::{Fragment, Result, Row, Table, Value, Zone};
@@ -30,7 +30,7 @@ fn row(s: &Source<'_>, x: &Table, f: &Fragment) -> Row {
         o(f.id.0),
         t(&x.name),
         t(&f.name),
-        t(def::bounds(s.catalog, x, &f.bounds)),
+        t(super::bounds::text(s, x, &f.bounds)),
         Value::Array(sites.collect()),
         number(size.rows),
         number(size.bytes),

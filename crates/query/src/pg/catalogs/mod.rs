@@ -5,6 +5,7 @@
 
 mod activity;
 mod atoll;
+mod bounds;
 mod creation;
 mod fragments;
 mod groups;

@@ -244,7 +244,7 @@ fn classes(s: &Source<'_>) -> Vec<Row> {
         if declared {
             for f in x.fragments.partitions() {
                 let one = s.cluster.statistics(x, f.id);
-                let bounds = def::bounds(s.catalog, x, &f.bounds);
+                let bounds = super::bounds::text(s, x, &f.bounds);
                 rows.push(
                     Class {
                         tuples: i64::try_from(one.rows).unwrap_or(i64::MAX),

@@ -30,7 +30,7 @@ pub(super) fn tables() -> Vec<Definition> {
                             Some(at) => [Value::Null, Value::Null, t(&at.site), t(&at.name)],
                             None => [Value::Int8(events), Value::Int8(bytes), Value::Null, Value::Null],
                         };
-                        let definition = t(creation::of_topic(s.catalog, table, topic));
+                        let definition = t(creation::of_topic(s, table, topic));
                         vec![o(table.id.0), t(&table.name), owner, events, bytes, retention, broker, there, definition]
                     })
                     .collect()
@@ -52,7 +52,7 @@ pub(super) fn tables() -> Vec<Definition> {
                             view.refresh.map_or(Value::Null, rows::number),
                             time(view.as_of),
                             maybe(s.session.and_then(|session| session.trouble_of(table.id))),
-                            t(creation::of_materialized(s.catalog, table, view)),
+                            t(creation::of_materialized(s, table, view)),
                         ]
                     })
                     .collect()

@@ -207,10 +207,11 @@ pub fn replication(catalog: &Catalog, table: &Table) -> Replication {
     if lies_at_groups { Replication::Quorum } else { table.replication.clone() }
 }
 
-/// A fragment's bounds, as `FOR VALUES …`.
-pub fn bounds(catalog: &Catalog, table: &Table, bounds: &FragmentBounds) -> String {
+/// A fragment's bounds, as `FOR VALUES …`. With `hide_values`, a placeholder stands for each value.
+pub fn bounds(catalog: &Catalog, table: &Table, bounds: &FragmentBounds, hide_values: bool) -> String {
     let types: Vec<SqlType> = table.fragmentation_positions().iter().map(|p| table.columns[*p].ty.clone()).collect();
     let value = |v: &Value, at: usize| match v {
+        _ if hide_values => "<insufficient privilege>".to_string(),
         Value::Null => "NULL".to_string(),
         v => {
             let ty = types.get(at).cloned().unwrap_or(SqlType::Text);

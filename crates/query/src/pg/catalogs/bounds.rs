@@ -1,0 +1,31 @@
+//! Fragment bounds as the session's role may see them.
+//!
+//! Invariant: a bound that may have been taken from a row (a split point or a salted key) is shown only to roles that
+//! can read those rows. Bounds that were declared with `PARTITION OF` are public, as in PostgreSQL, until the table's
+//! fragments first change: the catalog does not record which bounds were declared.
+
+use super::table::Source;
+use crate::pg::functions::definitions as def;
+use atoll_model::{FragmentBounds, Table};
+
+/// The text of a fragment's bounds, with a placeholder for each value that the role may not see.
+pub(super) fn text(source: &Source<'_>, table: &Table, bounds: &FragmentBounds) -> String {
+    def::bounds(source.catalog, table, bounds, are_hidden(source, table, bounds))
+}
+
+/// Whether the values in a fragment's bounds are hidden from the role.
+pub(super) fn are_hidden(source: &Source<'_>, table: &Table, bounds: &FragmentBounds) -> bool {
+    // A co-located table has copies of its root's bounds, including those of splits from before its creation.
+    let root = source.catalog.tables.get(&table.id).map_or(table, |table| source.catalog.root_of(table).as_ref());
+    let may_come_from_rows = match bounds {
+        FragmentBounds::Range { .. } => root.splitting.generation > 0,
+        FragmentBounds::Bucket { .. } => true,
+        FragmentBounds::All
+        | FragmentBounds::List(_)
+        | FragmentBounds::Hash { .. }
+        | FragmentBounds::Derived(_)
+        | FragmentBounds::Default => false,
+    };
+    may_come_from_rows
+        && !source.session.is_some_and(|session| session.may_select(table.id) && session.may_select(root.id))
+}
