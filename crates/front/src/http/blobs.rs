@@ -4,7 +4,7 @@
 //! visitor's browser bring one.
 
 use super::query::Queries;
-use super::{Failure, not_found};
+use super::{Failure, body, not_found};
 use crate::client::Client;
 use atoll_model::{
     BLOBS, BOOTSTRAP_ROLE, Blob, Catalog, Error, ErrorKind, Outcome, Privileges, Result, Securable, Site,
@@ -67,6 +67,9 @@ pub(super) async fn add(
     permitted(&database.catalog(), &user, Privileges::INSERT)?;
     check_origin(request.headers())?;
     let media_type = media_type(request.headers())?;
+    if body::announced_length(&request) > MOST {
+        return Err(Failure::with_status(StatusCode::PAYLOAD_TOO_LARGE, too_large()));
+    }
     let _place = PLACES.acquire().await.map_err(|_| Error::internal("blobs are not taken any more"))?;
     let site = database.catalog().object_store().cloned();
     let store = database.objects(Objects::At(site.as_ref()))?;
@@ -207,7 +210,7 @@ fn digested(body: BodyDataStream) -> (ObjectBytes, tokio::sync::oneshot::Receive
                 context.update(&piece);
                 count += piece.len() as u64;
                 if count > MOST {
-                    return Err(Error::new(ErrorKind::ProgramLimit, format!("a blob of more than {MOST} bytes")));
+                    return Err(too_large());
                 }
                 Ok(Some((piece, (body, context, count, told))))
             }
@@ -220,6 +223,10 @@ fn digested(body: BodyDataStream) -> (ObjectBytes, tokio::sync::oneshot::Receive
         }
     });
     (pieces.boxed(), hears)
+}
+
+fn too_large() -> Error {
+    Error::new(ErrorKind::ProgramLimit, format!("blob exceeds the limit of {MOST} bytes"))
 }
 
 fn broken(why: &dyn std::fmt::Display) -> Error {

@@ -37,7 +37,7 @@ use axum::http::{Method, StatusCode, Uri, header};
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get, post};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use cluster::Elections;
 use endpoints::Endpoints;
 use entry::Observers;
@@ -308,6 +308,7 @@ fn router(
         .fallback_service(any(endpoints::call).with_state(endpoints))
         .method_not_allowed_fallback(not_allowed)
         .layer(DefaultBodyLimit::max(config.limits.max_http_body_bytes))
+        .layer(Extension(body::MaxBytes(config.limits.max_http_body_bytes)))
         .layer(from_fn(measure::measured))
 }
 

@@ -8,6 +8,7 @@ use crate::cells::Cell;
 use crate::encode::{Format, write_field, write_oids};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Zone};
 use atoll_ports::session::{CopyFormat, Notice, ResultColumn, TransactionStatus};
+use std::borrow::Cow;
 
 /// Writes one message: its tag, the length of the body, the body.
 fn message(out: &mut Vec<u8>, tag: u8, body: impl FnOnce(&mut Vec<u8>)) {
@@ -97,13 +98,26 @@ pub(super) const COPY_DONE: u8 = b'c';
 
 pub(super) fn command_complete(out: &mut Vec<u8>, tag: &str, rows: Option<u64>) {
     message(out, b'C', |o| {
-        o.extend_from_slice(tag.as_bytes());
+        o.extend_from_slice(wire_tag(tag).as_bytes());
         if let Some(rows) = rows {
             o.push(b' ');
             atoll_model::text::write_int(rows, o);
         }
         o.push(0);
     });
+}
+
+/// Clients expect a row count after some first words of a tag, and libpq complains if it finds a word there. Such tags
+/// are sent as one word: `MOVE_FRAGMENT`.
+fn wire_tag(tag: &str) -> Cow<'_, str> {
+    match tag.split_once(' ') {
+        Some(("SELECT" | "INSERT" | "UPDATE" | "DELETE" | "MERGE" | "MOVE" | "FETCH" | "COPY", rest))
+            if !rest.starts_with(|c: char| c.is_ascii_digit()) =>
+        {
+            Cow::Owned(tag.replace(' ', "_"))
+        }
+        _ => Cow::Borrowed(tag),
+    }
 }
 
 /// `typlen` and `atttypmod` of a type, as `pg_type` and `pg_attribute` have them.
@@ -283,6 +297,15 @@ pub(super) fn notice(out: &mut Vec<u8>, notice: &Notice) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tags_do_not_look_like_row_counts() {
+        assert_eq!(wire_tag("MOVE FRAGMENT"), "MOVE_FRAGMENT");
+        assert_eq!(wire_tag("MERGE FRAGMENTS"), "MERGE_FRAGMENTS");
+        for unchanged in ["INSERT 0", "SELECT", "CANCEL MOVE", "SPLIT FRAGMENT"] {
+            assert_eq!(wire_tag(unchanged), unchanged);
+        }
+    }
 
     #[test]
     fn modifiers_are_those_of_pg_attribute() {
