@@ -148,6 +148,14 @@ pub trait Session: Send {
     /// Those of COMMIT: `SerializationFailure`, `StatementCompletionUnknown` …
     async fn sync(&mut self, failed: bool) -> Result<()>;
 
+    /// Whether a request with this SQL text writes, so that an idempotency key needs [`Session::write_answer`].
+    ///
+    /// # Errors
+    /// `Syntax`; `NotSupported` if its writes would not commit atomically with the stored response.
+    fn needs_stored_answer(&self, _sql: &str) -> Result<bool> {
+        Ok(true)
+    }
+
     /// What was answered to a request of this key, in the transaction that is open; others that ask for the same wait for its end. `None`: it has not come before.
     ///
     /// # Errors

@@ -4,7 +4,7 @@ import { html, useEffect } from '../vendor/preact.js';
 import { Action, Failure, Listing, Panel, Rows, counted, figure, save, size, submitted, useWork } from '../parts.js';
 import { json, name, refresh, request, useQuery } from '../server.js';
 
-const ENDPOINTS = 'SELECT method, path, parameters, calls, failed, p95_ms, definition FROM atoll.endpoints ORDER BY path, method';
+const ENDPOINTS = 'SELECT method, path, parameters, calls, failed, p95_ms, definition, disabled_reason FROM atoll.endpoints ORDER BY path, method';
 const VIEWS = `SELECT name, rows, extract(epoch FROM now() - as_of) AS age_seconds, refresh_seconds, last_error
 FROM atoll.materialized_views ORDER BY name`;
 const CACHE = 'SELECT * FROM atoll.cache';
@@ -22,7 +22,7 @@ async function fetched(path, options) {
   if (!response.ok) await json(response);
   if (response.headers.get('content-length') > FETCHED) {
     response.body.cancel();
-    throw new Error(`It is too large to be shown here: ${location.origin}${path} has it.`);
+    throw new Error(`It is too large to be shown here: ${response.url} has it.`);
   }
   const body = await response.blob();
   const text = /^text\/|json|xml/.test(body.type) && (await body.slice(0, SHOWN).text()) + (body.size > SHOWN ? '…' : '');
@@ -39,25 +39,33 @@ function Fetched({ answer, error }) {
     ${text && html`<pre>${text}</pre>`}${picture && html`<p><img src=${picture} alt="The picture that was asked for" /></p>`}`;
 }
 
-function Endpoint({ method, path, parameters, calls, failed, p95_ms: p95, definition }) {
+/** The URL of a path, given as its segments. Requests carry the viewer's rights, so the browser must not resolve it to another route. */
+function urlOf(segments, query) {
+  if (segments.some((segment) => segment === '.' || segment === '..')) throw new Error('A path segment cannot be "." or "..".');
+  // Without the origin, a path that begins with two slashes would name another host.
+  return `${location.origin}${segments.map(encodeURIComponent).join('/')}?${query}`;
+}
+
+function Endpoint({ method, path, parameters, calls, failed, p95_ms: p95, definition, disabled_reason: disabledReason }) {
   const [outcome, begin] = useWork();
   const isInPath = (parameter) => path.includes(`{${parameter}}`);
   // Fields go by their positions: a name such as "action" would hide a property of the form.
   const send = (fields) => {
     const values = new Map(parameters.map((parameter, at) => [parameter, fields[`p${at}`]]));
-    const parts = path.split('/').map((part) => encodeURIComponent(part.startsWith('{') ? values.get(part.slice(1, -1)) : part));
+    const parts = path.split('/').map((part) => (part.startsWith('{') ? values.get(part.slice(1, -1)) : part));
     const query = new URLSearchParams([...values].filter(([parameter, value]) => value && parameter !== 'request_body' && !isInPath(parameter)));
-    begin(() => fetched(`${parts.join('/')}?${query}`, { method, body: method === 'GET' ? undefined : values.get('request_body') || '{}' }).finally(refresh));
+    begin(async () => fetched(urlOf(parts, query), { method, body: method === 'GET' ? undefined : values.get('request_body') || '{}' }).finally(refresh));
   };
   return html`
     <details>
       <summary><strong>${method} ${path}</strong> <span class="quiet">${counted(calls, 'call')}${calls > 0 && `, ${figure(failed)} failed, 95 % within ${figure(p95)} ms`}</span></summary>
       <div class="stack">
         <pre>${definition}</pre>
-        <form class="row" onSubmit=${submitted(send)}>
-          ${parameters.map((parameter, at) => html`<label>${parameter} <input name="p${at}" required=${isInPath(parameter)} /></label>`)}
-          <button class="primary" disabled=${outcome.busy}>Send</button>
-        </form>
+        ${disabledReason ? html`<p class="warn">This endpoint is disabled because ${disabledReason}.</p>` : html`
+          <form class="row" onSubmit=${submitted(send)}>
+            ${parameters.map((parameter, at) => html`<label>${parameter} <input name="p${at}" required=${isInPath(parameter)} /></label>`)}
+            <button class="primary" disabled=${outcome.busy}>Send</button>
+          </form>`}
         <${Fetched} ...${outcome} />
       </div>
     </details>`;

@@ -4,7 +4,7 @@
 
 use super::built_in::{Caller, Parameters, missing, not_allowed, quoted};
 use super::query::Terms;
-use super::{ErrorAnswer, Failure, body};
+use super::{ErrorAnswer, Failure, body, once};
 use atoll_model::FragmentBounds::{self, Hash, Range};
 use atoll_model::{Catalog, Error, ErrorKind, Fragment, Result, Table, compare_bounds, text};
 use axum::Json;
@@ -71,6 +71,7 @@ pub(super) async fn call(caller: &Caller<'_>, action: Action, request: Request) 
         return Ok(not_allowed(request.method(), request.uri(), "POST"));
     }
     let mut parameters = Parameters::of(request.uri())?;
+    once::reject(request.headers())?;
     body::none(request).await?;
     let Order { sql, table } = action.0(caller, &mut parameters)?;
     parameters.end()?;

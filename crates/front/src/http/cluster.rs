@@ -5,7 +5,7 @@
 use super::auth::Guard;
 use super::groups::{self, LeaderElection, MemberMetrics};
 use super::process::{Election, NodeMetrics, Process};
-use super::{Failure, body};
+use super::{Failure, body, once};
 use crate::client::Client;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::cluster::NodeInfo;
@@ -92,6 +92,7 @@ pub(super) async fn elect(
     request: Request,
 ) -> Result<Json<Elected>, Failure> {
     elections.check_superuser(&*database, client, request.headers(), request.uri()).await?;
+    once::reject(request.headers())?;
     let ElectionRequest { group, policy } = body::optional(request).await?;
     let process = &*elections.process;
     if group.is_none() && !process.nodes().is_empty() {

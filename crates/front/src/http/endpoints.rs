@@ -232,7 +232,10 @@ pub(super) async fn describe(
         return Ok(Json(described));
     };
     let catalog = database.catalog();
-    for endpoint in catalog.endpoints.values().filter(|endpoint| may_execute(&catalog, &user, endpoint)) {
+    for endpoint in catalog.endpoints.values() {
+        if catalog.disabled_reason(endpoint).is_some() || !may_execute(&catalog, &user, endpoint) {
+            continue;
+        }
         let startup = endpoints.queries.startup(user.clone(), Some(catalog.owner_of(endpoint.id).to_owned()));
         // One whose tables have changed since is described by its names alone.
         let types = types(&*database, startup, &endpoint.definition).await.unwrap_or_default();

@@ -2,10 +2,10 @@
 //!
 //! Invariant: the answer is committed with what the request has changed, and is given again to the same user, endpoint and request alone.
 
-use super::query::{AnswerColumn, QueryAnswer};
+use super::query::{AnswerColumn, QueryAnswer, Step};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::session::{KeptAnswer, RequestKey, Session};
-use axum::http::HeaderValue;
+use axum::http::{HeaderMap, HeaderValue};
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -16,6 +16,9 @@ pub(super) const HEADER: &str = "idempotency-key";
 
 /// The header of an answer to a request that has come before.
 pub(super) const REPLAYED: &str = "idempotency-replayed";
+
+/// The name under which keys of `POST /query` are stored. No endpoint can have it.
+pub(super) const QUERY: &str = "POST /query";
 
 /// Longest key, in bytes.
 const MAX_KEY: usize = 255;
@@ -33,11 +36,30 @@ pub(super) fn key(value: &HeaderValue) -> Result<&str> {
     })
 }
 
-/// What is kept of an answer: all that an endpoint gives of it.
+/// Rejects the header on a route whose effect is not transactional, because a retry would repeat that effect.
+///
+/// # Errors
+/// 0A000 if the request has the header.
+pub(super) fn reject(headers: &HeaderMap) -> Result<()> {
+    if headers.contains_key(HEADER) {
+        return Err(Error::unsupported("Idempotency-Key is not supported for this route")
+            .hint("Omit the header, and check the state of the cluster before you retry."));
+    }
+    Ok(())
+}
+
+/// The stored part of a response. Responses of earlier releases have only `columns` and `data`.
 #[derive(Serialize, Deserialize)]
 struct Kept<'a> {
     columns: Cow<'a, [AnswerColumn]>,
     data: Cow<'a, RawValue>,
+    #[serde(default)]
+    message: String,
+    #[serde(default)]
+    rows_affected: u64,
+    #[serde(default)]
+    truncated: bool,
+    timestamp: Option<u64>,
 }
 
 /// A request that is to count once.
@@ -64,12 +86,26 @@ impl Once {
         Ok(Once { key, request })
     }
 
+    /// Whether the response has to be stored. SQL sent to `/query` that only reads simply runs again.
+    ///
+    /// # Errors
+    /// 0A000 for SQL whose writes cannot commit atomically with the response.
+    pub(super) fn applies_to(&self, session: &dyn Session, steps: &[Step]) -> Result<bool> {
+        match steps {
+            [step] if self.key.endpoint == QUERY => session.needs_stored_answer(&step.sql),
+            _ => Ok(true),
+        }
+    }
+
     /// The answer that was given before.
     ///
     /// # Errors
     /// 22023: to another request.
     pub(super) async fn before(&self, session: &mut dyn Session) -> Result<Option<QueryAnswer>> {
-        let Some(kept) = session.find_answer(&self.key).await? else { return Ok(None) };
+        let kept = session.find_answer(&self.key).await?;
+        // The lookup's site does not belong in `executed_on`.
+        session.take_usage();
+        let Some(kept) = kept else { return Ok(None) };
         if kept.request != self.request {
             return Err(Error::new(
                 ErrorKind::InvalidParameterValue,
@@ -77,9 +113,15 @@ impl Once {
             )
             .hint("Each request has a key of its own, which it keeps when it is sent again."));
         }
-        let Kept { columns, data } = serde_json::from_str(&kept.answer)
-            .map_err(|e| Error::internal(format!("a kept answer is damaged: {e}")))?;
-        Ok(Some(QueryAnswer::given_before(columns.into_owned(), data.into_owned())))
+        let Kept { columns, data, message, rows_affected, truncated, timestamp } =
+            serde_json::from_str(&kept.answer)
+                .map_err(|e| Error::internal(format!("a kept answer is damaged: {e}")))?;
+        let mut answer = QueryAnswer::given_before(columns.into_owned(), data.into_owned());
+        answer.message = message;
+        answer.rows_affected = rows_affected;
+        answer.truncated = truncated;
+        answer.timestamp = timestamp;
+        Ok(Some(answer))
     }
 
     /// Keeps an answer.
@@ -87,7 +129,14 @@ impl Once {
     /// # Errors
     /// Those of writing.
     pub(super) async fn keep(&self, session: &mut dyn Session, answer: &QueryAnswer) -> Result<()> {
-        let kept = Kept { columns: Cow::Borrowed(&answer.columns), data: Cow::Borrowed(&answer.data) };
+        let kept = Kept {
+            columns: Cow::Borrowed(&answer.columns),
+            data: Cow::Borrowed(&answer.data),
+            message: answer.message.clone(),
+            rows_affected: answer.rows_affected,
+            truncated: answer.truncated,
+            timestamp: answer.timestamp,
+        };
         let answer =
             serde_json::to_string(&kept).map_err(|e| Error::internal(format!("an answer cannot be kept: {e}")))?;
         session.write_answer(&self.key, KeptAnswer { request: self.request.clone(), answer }).await

@@ -7,7 +7,7 @@ use super::FIRST_PROCESS_ID;
 use super::auth::Guard;
 use super::carried::{Achieved, Carried};
 use super::json::{self, Given};
-use super::once::Once;
+use super::once::{self, Once};
 use super::trace::{Trace, Tracer};
 use super::{Failure, body};
 use crate::cells::{Cell, columns_of};
@@ -18,6 +18,7 @@ use atoll_model::{Error, ErrorKind, Result, Returns, SqlType, Value, Zone};
 use atoll_ports::session::{Canceller, Database, Execution, ResultColumn, Session, Startup, TransactionStatus};
 use axum::Json;
 use axum::extract::{Extension, Request, State};
+use axum::http::HeaderValue;
 use axum::response::Response;
 use futures::StreamExt;
 use serde::{Deserialize, Serialize};
@@ -59,7 +60,7 @@ pub(super) struct QueryAnswer {
     /// Always true here.
     success: bool,
     /// The command tag: `SELECT 3`, `UPDATE 1` …
-    message: String,
+    pub(super) message: String,
     /// The rows, each an object with the columns' names.
     #[schema(value_type = Vec<Object>)]
     pub(super) data: Box<RawValue>,
@@ -72,12 +73,12 @@ pub(super) struct QueryAnswer {
     executed_on: Option<Vec<String>>,
     /// Of a request that has written: one as `/timestamp` gives them, if there is one to be had.
     #[serde(skip_serializing_if = "Option::is_none")]
-    timestamp: Option<u64>,
+    pub(super) timestamp: Option<u64>,
     /// Of a request that has written to a leaderless table.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) achieved: Option<Achieved>,
     /// Whether rows beyond the limit were left out of `data`.
-    truncated: bool,
+    pub(super) truncated: bool,
     /// Notices and warnings.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     notices: Vec<String>,
@@ -143,7 +144,10 @@ pub(super) struct AnswerColumn {
 #[utoipa::path(
     post,
     path = "/query",
-    params(("Atoll-Session" = Option<String>, Header, description = "As the last answer had it")),
+    params(
+        ("Atoll-Session" = Option<String>, Header, description = "As the last answer had it"),
+        ("Idempotency-Key" = Option<String>, Header, description = "A request that writes takes effect only once"),
+    ),
     request_body = QueryRequest,
     responses(
         (status = 200, description = "The statement ran and is committed", body = QueryAnswer),
@@ -161,16 +165,28 @@ pub(super) async fn query(
     // Before the body is read: who has no business here may not send megabytes either.
     let user = queries.guard.user(&*database, client, request.headers(), request.uri()).await?;
     let carried = Carried::of(request.headers(), None)?;
+    let key = request.headers().get(once::HEADER).cloned();
     let request: QueryRequest = body::required(request).await?;
+    let once = key.map(|key| {
+        let params = request.params.iter().map(|param| param.get());
+        let parts: Vec<&str> = std::iter::once(request.query.as_str()).chain(params).collect();
+        Once::of(&key, once::QUERY.to_owned(), &user, &parts)
+    });
+    let once = once.transpose()?;
     let params = request.params.into_iter().map(Given::Text).collect();
     let step = Step { sql: request.query, declared: vec![], params };
     let startup = queries.startup(user, None);
-    let terms = Terms { is_stamped: true, carried: carried.clone(), ..Terms::default() };
+    let terms = Terms { once, is_stamped: true, carried: carried.clone(), ..Terms::default() };
     let mut answer = queries.clone().ask(&*database, startup, vec![step], terms).await;
     if let Some(answer) = answer.as_mut().ok().filter(|answer| !answer.trace.is_empty()) {
         answer.executed_on = Some(queries.tracer.sites(&answer.trace, &database.catalog()).await);
     }
-    Ok(carried.onto(answer.map(Json).map_err(Failure::from)))
+    let is_replayed = answer.as_ref().is_ok_and(|answer| answer.is_repeated);
+    let mut response = carried.onto(answer.map(Json).map_err(Failure::from));
+    if is_replayed {
+        response.headers_mut().insert(once::REPLAYED, HeaderValue::from_static("true"));
+    }
+    Ok(response)
 }
 
 /// What is promised of an answer.
@@ -288,7 +304,11 @@ async fn agreed(
     steps: &[Step],
     terms: &Terms,
 ) -> Result<QueryAnswer> {
-    if let Some(once) = &terms.once
+    let once = match &terms.once {
+        Some(once) if once.applies_to(&*session, steps)? => Some(once),
+        _ => None,
+    };
+    if let Some(once) = once
         && let Some(before) = once.before(session).await?
     {
         return Ok(before);
@@ -301,7 +321,7 @@ async fn agreed(
     if let Some(returns) = terms.returns {
         answer.check(returns)?;
     }
-    if let Some(once) = &terms.once {
+    if let Some(once) = once {
         once.keep(session, &answer).await?;
     }
     Ok(answer)

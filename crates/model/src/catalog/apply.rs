@@ -89,6 +89,7 @@ impl Catalog {
             }
             CatalogCommand::DropSequence { name } => self.drop_sequence(name),
             CatalogCommand::CreateBlobs => self.create_blobs(),
+            CatalogCommand::CreateAnswers => self.create_answers(),
             CatalogCommand::CreateEndpoint { definition, depends_on, replace } => {
                 self.create_endpoint(definition, depends_on, *replace)
             }

@@ -159,6 +159,8 @@ pub enum CatalogCommand {
     },
     /// Makes the table of blobs, unless there is one.
     CreateBlobs,
+    /// Creates the table of stored responses to requests with an `Idempotency-Key`, unless it exists.
+    CreateAnswers,
     /// CREATE ENDPOINT
     CreateEndpoint {
         /// What was said of it.

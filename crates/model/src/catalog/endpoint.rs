@@ -1,7 +1,8 @@
 //! Endpoints: statements that are run by HTTP requests.
 //!
 //! Invariants: an endpoint's name is its method and path, which shares the name space of relations, as its owner and privileges are kept like theirs; no two
-//! endpoints fit the same requests equally well.
+//! endpoints fit the same requests equally well. A request under `/data` or `/cluster` reaches an endpoint only while
+//! an administrator owns it. This is checked for each request, because owners and their memberships change.
 
 use super::{Catalog, NamedObject};
 use crate::{Error, ErrorKind, RelationId, Result, SqlType};
@@ -10,7 +11,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// The table of answers to requests that may come again. It comes with the first endpoint, and stays: one that is made anew answers with them.
+/// The table of stored responses to requests with an `Idempotency-Key`. The first endpoint or the first such request
+/// creates it. It is never dropped, so a recreated endpoint still finds its responses.
 pub const ANSWERS: &str = "atoll.answers";
 
 /// Longest path, in bytes.
@@ -34,6 +36,14 @@ pub const OWN_PATHS: [&str; 12] = [
     "timestamp",
     "openapi.json",
 ];
+
+/// First path segments of the built-in routes that an administrator's endpoint may shadow.
+const SHADOWABLE_PREFIXES: [&str; 2] = ["data", "cluster"];
+
+/// Whether a path, given as its decoded segments, is under one of [`SHADOWABLE_PREFIXES`].
+fn is_shadowable(segments: &[&str]) -> bool {
+    matches!(segments, [first, _, ..] if SHADOWABLE_PREFIXES.contains(first))
+}
 
 /// What a request wants to do, in HTTP's words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -213,6 +223,16 @@ impl EndpointDefinition {
         own.next().is_none().then_some(found)
     }
 
+    /// Whether the path is under `/data` or `/cluster`, so that only an administrator may own the endpoint.
+    pub fn shadows_built_in_route(&self) -> bool {
+        is_shadowable(&self.path.split('/').skip(1).collect::<Vec<_>>())
+    }
+
+    /// Clients resolve `.` and `..` before they send a request, so such a path would lead them to another route.
+    fn has_dot_segment(&self) -> bool {
+        parts(&self.path).any(|part| matches!(part, Part::Text("." | "..")))
+    }
+
     /// Whether there are requests that both could answer.
     pub fn overlaps(&self, other: &EndpointDefinition) -> bool {
         let fit = |(a, b)| match (a, b) {
@@ -247,6 +267,10 @@ impl EndpointDefinition {
         }
         if path.contains(|c: char| c.is_whitespace() || c.is_control() || matches!(c, '?' | '#' | '%' | '\\')) {
             return wrong("it is written as it is read, without a query string");
+        }
+        // The check above covers the other spellings, with `%2e` or a backslash.
+        if self.has_dot_segment() {
+            return wrong("the segments \".\" and \"..\" are not allowed");
         }
         let mut names: Vec<&str> = vec![];
         for part in parts(path) {
@@ -303,13 +327,45 @@ impl Catalog {
     /// The endpoints that answer at a path, which is given by its parts: those that fit best, one for each method at most.
     pub fn endpoints_at(&self, request: &[&str]) -> Vec<&Arc<Endpoint>> {
         let mut found: Vec<&Arc<Endpoint>> =
-            self.endpoints.values().filter(|endpoint| endpoint.definition.fits(request).is_some()).collect();
+            self.endpoints.values().filter(|endpoint| self.serves(endpoint, request)).collect();
         found.sort_by_key(|endpoint| {
             let shape = parts(&endpoint.definition.path).map(|part| matches!(part, Part::Parameter(_)));
             (endpoint.definition.method, shape.collect::<Vec<_>>())
         });
         found.dedup_by_key(|endpoint| endpoint.definition.method);
         found
+    }
+
+    /// Whether an endpoint may serve a request. The check looks at the request's path, not at the endpoint's, so that
+    /// `/{first}/secrets` does not capture `/data/secrets` either.
+    fn serves(&self, endpoint: &Endpoint, request: &[&str]) -> bool {
+        endpoint.definition.fits(request).is_some()
+            && !endpoint.definition.has_dot_segment()
+            && (!is_shadowable(request) || self.is_administrator(self.owner_of(endpoint.id)))
+    }
+
+    /// Why an endpoint serves no requests; `None` if it is enabled.
+    pub fn disabled_reason(&self, endpoint: &Endpoint) -> Option<&'static str> {
+        if endpoint.definition.has_dot_segment() {
+            Some("its path contains a dot segment")
+        } else if endpoint.definition.shadows_built_in_route() && !self.is_administrator(self.owner_of(endpoint.id)) {
+            Some("it shadows a built-in route and its owner is not an administrator")
+        } else {
+            None
+        }
+    }
+
+    /// A warning for each endpoint that is disabled in this catalog and was not disabled in an `earlier` one.
+    pub fn newly_disabled_endpoints(&self, earlier: &Catalog) -> Vec<String> {
+        let mut warnings = vec![];
+        for endpoint in self.endpoints.values() {
+            if let Some(reason) = self.disabled_reason(endpoint)
+                && earlier.endpoints.get(&endpoint.id).is_none_or(|old| earlier.disabled_reason(old).is_none())
+            {
+                warnings.push(format!("endpoint {} is disabled because {reason}", endpoint.definition.name()));
+            }
+        }
+        warnings
     }
 
     /// Another endpoint that fits the same requests as well as this one would.
@@ -378,6 +434,12 @@ mod tests {
             ("users", ErrorKind::Syntax),
             ("/a b", ErrorKind::Syntax),
             ("/a?b", ErrorKind::Syntax),
+            ("/a/../query", ErrorKind::Syntax),
+            ("/./a", ErrorKind::Syntax),
+            ("/a/..", ErrorKind::Syntax),
+            ("/a/%2e%2E/query", ErrorKind::Syntax),
+            ("/a/.%2e/query", ErrorKind::Syntax),
+            ("/a\\..\\query", ErrorKind::Syntax),
             ("/a/{}", ErrorKind::Syntax),
             ("/a/{1}", ErrorKind::Syntax),
             ("/a/b{x}", ErrorKind::Syntax),
@@ -388,6 +450,27 @@ mod tests {
         ] {
             assert_eq!(create(&catalog, Method::Get, path).map_err(|e| e.kind()).err(), Some(kind), "{path}");
         }
+        Ok(())
+    }
+
+    #[test]
+    fn a_stored_endpoint_with_a_dot_segment_is_disabled_and_can_be_dropped() -> Result<()> {
+        let initial = Catalog::initial();
+        let mut catalog = create(&initial, Method::Get, "/.well-known/a..b")?;
+        assert!(catalog.newly_disabled_endpoints(&initial).is_empty());
+
+        // Earlier releases accepted this path.
+        let (id, definition) = (RelationId(catalog.next_id), definition(Method::Post, "/a/../query"));
+        catalog.names.insert(definition.name(), NamedObject::Endpoint(id));
+        catalog.endpoints.insert(id, Arc::new(Endpoint { id, definition, depends_on: vec![] }));
+        assert!(catalog.endpoints_at(&["a", "..", "query"]).is_empty());
+        assert_eq!(
+            catalog.newly_disabled_endpoints(&initial),
+            ["endpoint POST /a/../query is disabled because its path contains a dot segment"]
+        );
+        assert!(catalog.newly_disabled_endpoints(&catalog).is_empty());
+        let dropped = catalog.apply(&CatalogCommand::DropEndpoint { name: "POST /a/../query".to_owned() })?;
+        assert_eq!(dropped.endpoints.len(), 1);
         Ok(())
     }
 

@@ -12,7 +12,7 @@ mod retention;
 mod subscription;
 
 use crate::session::Shared;
-use atoll_model::{Error, RelationId};
+use atoll_model::{Catalog, Error, RelationId};
 use metrics::{describe_counter, describe_gauge};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,6 +78,16 @@ fn start(
     begins
 }
 
+/// Logs the endpoints that have become disabled since the `previous` catalog, and replaces that with the current one.
+fn log_disabled_endpoints(previous: &mut Arc<Catalog>, current: &Arc<Catalog>) {
+    if !Arc::ptr_eq(previous, current) {
+        for warning in current.newly_disabled_endpoints(previous) {
+            tracing::warn!("{warning}");
+        }
+        *previous = current.clone();
+    }
+}
+
 /// Works until the engine is gone.
 pub(crate) async fn run(engine: Weak<Shared>) {
     describe_gauge!("atoll_consumer_waiting_events", "Events that wait for a consumer, about");
@@ -87,12 +97,14 @@ pub(crate) async fn run(engine: Weak<Shared>) {
     describe_counter!("atoll_cache_misses_total", "Queries whose answer could have been kept, and was not there");
     describe_counter!("atoll_consumer_events_total", "Events that a consumer has worked on, or set aside");
     describe_counter!("atoll_refresh_fragments_total", "Fragments that a refresh has read, or whose part was kept");
+    let mut previous_catalog = Arc::new(Catalog::initial());
     let working: Arc<Mutex<BTreeSet<RelationId>>> = Arc::default();
     let (mut cleaned, mut swept, mut known) = (Instant::now(), None::<Instant>, None);
     loop {
         {
             let Some(engine) = engine.upgrade() else { return };
             let catalog = engine.cluster.catalog();
+            log_disabled_endpoints(&mut previous_catalog, &catalog);
             engine.tallies.history.tick(crate::clock::now());
             if known.replace(catalog.version) != Some(catalog.version) {
                 engine.tallies.retain(&catalog);

@@ -7,8 +7,8 @@ use super::{Identity, administrator, denied, insufficient, kind};
 use crate::ddl::{Step, relation_name};
 use crate::pg::parse::{Owned, Statement};
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, Grant, NamedObject, NewFragmentation, NewTable, Privileges, Result,
-    RoleChange, Securable, TableChange,
+    BLOBS, BOOTSTRAP_ROLE, Catalog, CatalogCommand, Error, ErrorKind, Grant, NamedObject, NewFragmentation, NewTable,
+    Privileges, Result, RoleChange, Securable, TableChange,
 };
 use datafusion::sql::sqlparser::ast::{ObjectName, Statement as Ast};
 
@@ -96,8 +96,13 @@ fn own_role(command: &CatalogCommand, who: &Identity) -> Result<()> {
 /// What there is not is left to the catalog, which says so.
 fn may_apply(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Result<()> {
     match command {
-        // Whoever may not refer to it, or write there, is told so then.
-        CatalogCommand::CreateBlobs => Ok(()),
+        // The statement's other commands check the privileges on the table, but only if it exists. Until then it counts
+        // as a table of the bootstrap role on which nothing was granted.
+        CatalogCommand::CreateBlobs if catalog.table(BLOBS).is_some() || catalog.acts_for(role, BOOTSTRAP_ROLE) => {
+            Ok(())
+        }
+        CatalogCommand::CreateBlobs => Err(denied(catalog, BLOBS)),
+        CatalogCommand::CreateAnswers => administrator(catalog, role, "create a system table"),
         CatalogCommand::CreateSite { .. } => administrator(catalog, role, "create site"),
         CatalogCommand::AlterSite { .. } => administrator(catalog, role, "alter site"),
         CatalogCommand::DropSite { .. } => administrator(catalog, role, "drop site"),
@@ -158,6 +163,9 @@ fn may_apply(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Result<
         }
         CatalogCommand::CreateEndpoint { definition, replace, .. } => {
             may_create(catalog, role)?;
+            if definition.shadows_built_in_route() {
+                administrator(catalog, role, "create an endpoint under /data or /cluster")?;
+            }
             // Whoever could put an endpoint before another's would get its requests.
             let others = catalog.endpoints.values().filter(|other| other.definition.overlaps(definition));
             match others.into_iter().find(|other| !catalog.acts_for(role, catalog.owner_of(other.id))) {

@@ -3,18 +3,84 @@
 //! Invariant: an answer is committed with what its request has changed. Whoever asks for it holds its key until the transaction ends, so of two equal requests one waits for the other.
 //! A broker commits by itself: there the key is committed before the events are sent, and the answer after, so that they are never sent twice.
 
-use super::SqlSession;
+use super::{SqlSession, control};
 use crate::broker::Outgoing;
-use crate::clock;
-use atoll_model::{ANSWERS, Error, ErrorKind, Outcome, Result, Table, Value};
+use crate::pg::parse::{self, Statement};
+use crate::{clock, dml};
+use atoll_model::{ANSWERS, CatalogCommand, Error, ErrorKind, Outcome, Result, Table, Value};
 use atoll_ports::cluster::{TableLock, Transaction};
 use atoll_ports::session::{KeptAnswer, RequestKey};
 use atoll_ports::site::RowChange;
+use datafusion::sql::sqlparser::ast::Statement as Ast;
 use std::sync::Arc;
+
+/// What a statement means for a request with an idempotency key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    /// The statement can safely run again.
+    Repeatable,
+    /// The statement writes in the request's transaction.
+    Write,
+    /// The statement begins or ends a transaction, which separates the writes from the stored response.
+    TransactionControl,
+    /// The statement changes the cluster outside any transaction.
+    NonTransactional,
+}
+
+impl Effect {
+    fn of(statement: &Statement) -> Effect {
+        match statement {
+            Statement::Sql(ast) => Effect::of_sql(ast),
+            Statement::Vacuum { .. }
+            | Statement::Analyze { .. }
+            | Statement::Checkpoint
+            | Statement::SetConstraints { .. }
+            | Statement::CreateExtension
+            | Statement::Verify { .. } => Effect::Repeatable,
+            other if control::is_own_control(other) => Effect::NonTransactional,
+            _ => Effect::Write,
+        }
+    }
+
+    fn of_sql(ast: &Ast) -> Effect {
+        match ast {
+            Ast::StartTransaction { .. } | Ast::Commit { .. } | Ast::Rollback { .. } => Effect::TransactionControl,
+            // Each request has its own session, so EXECUTE can only run what the same request has prepared.
+            Ast::Prepare { statement, .. } => Effect::of_sql(statement),
+            Ast::Query(query) if !dml::changes_rows(query) => Effect::Repeatable,
+            Ast::Explain { .. } => Effect::Repeatable,
+            other if control::is_control(other) => Effect::Repeatable,
+            _ => Effect::Write,
+        }
+    }
+}
+
+/// Whether a request with this SQL text and an idempotency key needs a stored response.
+///
+/// # Errors
+/// Syntax errors; 0A000 if its writes would not commit atomically with the response.
+pub(super) fn are_needed_for(sql: &str) -> Result<bool> {
+    let effects: Vec<Effect> = parse::parse(sql)?.iter().map(|item| Effect::of(&item.statement)).collect();
+    if effects.contains(&Effect::NonTransactional) {
+        return Err(Error::unsupported(
+            "Idempotency-Key is not supported for statements that run outside a transaction",
+        )
+        .hint("Omit the header, and check the state of the cluster before you retry."));
+    }
+    let writes = effects.contains(&Effect::Write);
+    if writes && effects.contains(&Effect::TransactionControl) {
+        return Err(Error::unsupported("Idempotency-Key is not supported together with BEGIN, COMMIT or ROLLBACK")
+            .hint("Omit those statements. A request is already one transaction."));
+    }
+    Ok(writes)
+}
 
 impl SqlSession {
     /// What was answered to a request of this key.
     pub(super) async fn find_answer(&mut self, key: &RequestKey) -> Result<Option<KeptAnswer>> {
+        if self.catalog().table(ANSWERS).is_none() {
+            self.create_answers().await?;
+        }
         let (txn, table) = self.answers().await?;
         txn.lock_table(&table, TableLock::Write).await?;
         let Some((_, row)) = txn.find_unique(&table, None, &values(key)).await? else { return Ok(None) };
@@ -73,11 +139,18 @@ impl SqlSession {
         self.current.commit().await.map(drop)
     }
 
+    /// Creates the table in a transaction of its own, so that the request does not hold the catalog lock.
+    async fn create_answers(&mut self) -> Result<()> {
+        let txn = self.transaction()?;
+        txn.begin_statement().await?;
+        txn.apply(CatalogCommand::CreateAnswers).await?;
+        self.current.commit().await.map(drop)
+    }
+
     async fn answers(&mut self) -> Result<(Arc<dyn Transaction>, Arc<Table>)> {
         let txn = self.transaction()?;
         txn.begin_statement().await?;
         let table = txn.catalog().table(ANSWERS).cloned();
-        // It comes with the first endpoint, and only those have such requests.
         Ok((txn, table.ok_or_else(|| Error::internal("there is no place for answers"))?))
     }
 }

@@ -390,6 +390,10 @@ impl Session for SqlSession {
         ended
     }
 
+    fn needs_stored_answer(&self, sql: &str) -> Result<bool> {
+        answers::are_needed_for(sql)
+    }
+
     async fn find_answer(&mut self, key: &RequestKey) -> Result<Option<KeptAnswer>> {
         SqlSession::find_answer(self, key).await
     }

@@ -120,6 +120,9 @@ impl SqlSession {
                 }
             }
         }
+        for warning in txn.catalog().newly_disabled_endpoints(&checked) {
+            self.notice("WARNING", "01000", warning);
+        }
         Ok(())
     }
 

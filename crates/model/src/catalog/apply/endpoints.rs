@@ -32,9 +32,7 @@ impl Catalog {
                 RelationId(self.fresh_id()?)
             }
         };
-        if self.table(ANSWERS).is_none() {
-            self.create_answers()?;
-        }
+        self.create_answers()?;
         let needs: Result<BTreeSet<RelationId>> = depends_on.iter().map(|name| self.relation_read(name)).collect();
         let endpoint = Endpoint { id, definition: definition.clone(), depends_on: needs?.into_iter().collect() };
         self.names.insert(name, NamedObject::Endpoint(id));
@@ -55,8 +53,11 @@ impl Catalog {
         self.names.remove(&endpoint.definition.name());
     }
 
-    /// Makes the table of answers that are kept.
-    fn create_answers(&mut self) -> Result<()> {
+    /// Creates the table of stored responses, unless it exists.
+    pub(super) fn create_answers(&mut self) -> Result<()> {
+        if self.table(ANSWERS).is_some() {
+            return Ok(());
+        }
         let column = |(name, ty): (&str, SqlType)| NewColumn::required(name, ty);
         let key = ["endpoint", "caller", "key"];
         let texts = key.into_iter().chain(["request", "answer"]).map(|name| (name, SqlType::Text));

@@ -95,7 +95,8 @@ pub(super) fn tables() -> Vec<Definition> {
         }),
         table(
             "endpoints",
-            "endpoint_id:o method:t path:t returns:t status:l owner:t definition:t parameters:T calls:l failed:l p95_ms:d",
+            "endpoint_id:o method:t path:t returns:t status:l owner:t definition:t parameters:T calls:l failed:l p95_ms:d \
+             disabled_reason:t",
             |s| {
                 let row = |endpoint: &Endpoint| {
                     let definition = &endpoint.definition;
@@ -118,6 +119,7 @@ pub(super) fn tables() -> Vec<Definition> {
                         number(requests.calls),
                         number(requests.failed),
                         requests.p95_ms(),
+                        s.catalog.disabled_reason(endpoint).map_or(Value::Null, t),
                     ]
                 };
                 s.catalog.endpoints.values().map(|endpoint| row(endpoint)).collect()
