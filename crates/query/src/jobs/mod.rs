@@ -15,7 +15,7 @@ mod retention;
 mod subscription;
 
 use crate::session::Shared;
-use atoll_model::{Error, RelationId};
+use atoll_model::{Catalog, Error, RelationId};
 use consumer_stats::ConsumerStats;
 use metrics::describe_counter;
 use parking_lot::Mutex;
@@ -84,17 +84,29 @@ fn start(
     begins
 }
 
+/// Logs the endpoints that have become disabled since the `previous` catalog, and replaces that with the current one.
+fn log_disabled_endpoints(previous: &mut Arc<Catalog>, current: &Arc<Catalog>) {
+    if !Arc::ptr_eq(previous, current) {
+        for warning in current.newly_disabled_endpoints(previous) {
+            tracing::warn!("{warning}");
+        }
+        *previous = current.clone();
+    }
+}
+
 /// Works until the engine is gone.
 pub(crate) async fn run(engine: Weak<Shared>) {
     describe_counter!("atoll_cache_hits_total", "Queries that were given an answer that was kept");
     describe_counter!("atoll_cache_misses_total", "Queries whose answer could have been kept, and was not there");
     describe_counter!("atoll_refresh_fragments_total", "Fragments that a refresh has read, or whose part was kept");
+    let mut previous_catalog = Arc::new(Catalog::initial());
     let working: Arc<Mutex<BTreeSet<RelationId>>> = Arc::default();
     let (mut cleaned, mut swept, mut known) = (Instant::now(), None::<Instant>, None);
     loop {
         {
             let Some(engine) = engine.upgrade() else { return };
             let catalog = engine.cluster.catalog();
+            log_disabled_endpoints(&mut previous_catalog, &catalog);
             engine.tallies.history.tick(crate::clock::now());
             if known.replace(catalog.version) != Some(catalog.version) {
                 engine.tallies.retain(&catalog);
