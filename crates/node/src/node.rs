@@ -303,13 +303,10 @@ impl Node {
     }
 
     fn sequence(&self, id: RelationId) -> Result<Arc<Sequence>> {
-        self.definitions
-            .load()
-            .sequences
-            .get(&id)
-            .cloned()
-            .or_else(|| self.sequences.definition(id))
-            .ok_or_else(|| Error::new(ErrorKind::UndefinedTable, format!("sequence with id {id} does not exist")))
+        self.definitions.load().sequences.get(&id).cloned().or_else(|| self.sequences.definition(id)).ok_or_else(|| {
+            let message = format!("sequence with id {id} was restarted or dropped by a concurrent transaction");
+            Error::new(ErrorKind::SerializationFailure, message).hint("Run the transaction again.")
+        })
     }
 }
 

@@ -258,3 +258,21 @@ async fn small_caches_answer_too() -> TestResult {
     }
     Ok(())
 }
+
+/// A rolled-back `ADD COLUMN` leaves its id to the next new column, and the fragment's version stays the same.
+#[tokio::test]
+async fn a_reused_column_id_does_not_hit_the_cache() -> TestResult {
+    let mut world = World::new(64 << 20)?;
+    let txn = world.begin(Isolation::ReadCommitted);
+    world.write(&txn, 1, &[Change::Insert(row(1, 1))]).await?;
+    txn.commit().await?;
+    let original = world.codec.table().clone();
+    for missing in [Value::Int8(5), Value::Int8(7), Value::Null] {
+        let mut table = (*original).clone();
+        let added = Column { id: ColumnId(4), name: "added".into(), missing, ..table.columns[1].clone() };
+        table.columns.push(added);
+        world.codec = Arc::new(TableCodec::new(Arc::new(table))?);
+        world.check(&world.begin(Isolation::ReadCommitted), 1, &[3])?;
+    }
+    Ok(())
+}

@@ -28,6 +28,8 @@ pub struct Target {
     address: Address,
     password: Option<Vec<u8>>,
     tls: tls::Options,
+    /// Overrides the `DateStyle` of the server and of the connection string.
+    date_style: Option<&'static str>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,7 +74,12 @@ impl Target {
             .get_password()
             .map(<[u8]>::to_vec)
             .or_else(|| std::env::var_os("PGPASSWORD").map(|p| p.into_encoded_bytes()));
-        Ok(Self { config, address, password, tls })
+        Ok(Self { config, address, password, tls, date_style: None })
+    }
+
+    /// Makes every connection start with this `DateStyle`.
+    pub fn with_date_style(self, date_style: &'static str) -> Self {
+        Self { date_style: Some(date_style), ..self }
     }
 
     /// What the user shows, if anything.
@@ -151,6 +158,7 @@ impl Target {
         if let Some(options) = self.config.get_options() {
             parameters.push(("options", options));
         }
+        parameters.extend(self.date_style.map(|style| ("DateStyle", style)));
         frontend::startup_message(parameters, &mut client.output)?;
         client.flush().await?;
         self.authenticate(&mut client).await?;

@@ -5,6 +5,7 @@
 
 mod account;
 mod blobs;
+mod dates;
 mod directory;
 mod interrupt;
 mod json;
@@ -32,6 +33,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::client::{ClientError, Target, quote_literal};
 use crate::term;
 use account::Account;
+use dates::DateOrderArg;
 use interrupt::Interrupt;
 use layout::TableColumn;
 use pipeline::{Counters, Loader, Reject, RejectSink};
@@ -75,6 +77,9 @@ pub struct LoadArgs {
     /// What stands for NULL in a CSV file, unquoted
     #[arg(long, default_value = "", value_name = "TEXT")]
     null: String,
+    /// The order of day, month and year in dates like 02.01.2001 [default: the server's DateStyle, normally mdy]
+    #[arg(long, value_name = "ORDER")]
+    date_order: Option<DateOrderArg>,
     /// Refused rows that are allowed; one more stops the load
     #[arg(long, default_value_t = 0, value_name = "N")]
     max_errors: u64,
@@ -149,7 +154,10 @@ pub async fn run(args: LoadArgs) -> ExitCode {
 }
 
 async fn load(args: &LoadArgs) -> Result<bool, Refusal> {
-    let target = Target::parse(&args.url)?;
+    let mut target = Target::parse(&args.url)?;
+    if let Some(order) = args.date_order {
+        target = target.with_date_style(order.date_style());
+    }
     if let (Some(directory), Some(table)) = (&args.blobs, &args.table) {
         let columns = table_columns(&target, table).await?;
         let entrance = blobs::Entrance::new(&args.http_url, &target)?;
@@ -176,10 +184,12 @@ async fn load(args: &LoadArgs) -> Result<bool, Refusal> {
     if args.rejects.is_some() && files.len() > 1 {
         return Err(Refusal::Wrong("--rejects takes one file; without it each file has its own".into()));
     }
+    let has_dates = columns.values().flatten().any(dates::has_date);
+    let check_dates = has_dates && args.date_order.is_none() && dates::server_reads_month_first(&target).await?;
     let interrupt = Interrupt::listen();
     for (i, (table, file)) in files.iter().enumerate() {
         let args = LoadArgs { table: Some(table.clone()), ..args.clone() };
-        let done = load_file(&args, &target, &columns[table], file, &interrupt).await;
+        let done = load_file(&args, &target, &columns[table], file, check_dates, &interrupt).await;
         let left = &files[i + 1..];
         if !left.is_empty() && (interrupt.asked.is_cancelled() || !matches!(done, Ok(true))) {
             let names: Vec<String> = left.iter().map(|(_, file)| file.display().to_string()).collect();
@@ -253,6 +263,7 @@ async fn load_file(
     target: &Target,
     columns: &[TableColumn],
     file: &Path,
+    check_dates: bool,
     interrupt: &Interrupt,
 ) -> Result<bool, Refusal> {
     let shown = if file.as_os_str() == "-" { "stdin".to_owned() } else { file.display().to_string() };
@@ -264,7 +275,7 @@ async fn load_file(
     let opening = apart({
         let (args, columns, file) = (args.clone(), columns.to_vec(), file.to_owned());
         let (read, counters, rejects) = (read.clone(), counters.clone(), rejects.clone());
-        move || Reader::open(args, columns, &file, read, counters, rejects)
+        move || Reader::open(args, columns, &file, check_dates, read, counters, rejects)
     });
     let opened = tokio::select! {
         opened = opening => opened?,
@@ -302,6 +313,9 @@ async fn load_file(
     rejects.close().map_err(|e| Refusal::File(rejects.path().display().to_string(), e))?;
     if let Some(first) = rejects.first() {
         term::say(format_args!("{shown}: rejected rows are in {}; {unit} {first}", rejects.path().display()));
+    }
+    for doubt in &ended.date_doubts {
+        term::say(format_args!("{shown}: warning: {}", doubt.warning(unit)));
     }
     if let Some(failure) = &outcome.failure {
         term::fail(format_args!("{shown}: {failure}"));

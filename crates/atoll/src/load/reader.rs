@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::mpsc;
 
+use super::dates::{DateCheck, Doubt};
 use super::json::{Objects, json_row, spans_lines};
 use super::layout::{Given, Layout, TableColumn, separator_line};
 use super::pipeline::{Batch, Counters, Reject};
@@ -28,6 +29,7 @@ pub struct Reader {
     first: Option<(u64, Vec<u8>)>,
     statement: Arc<str>,
     batch: Batch,
+    dates: DateCheck,
     counters: Arc<Counters>,
     rejects: Arc<RejectFile>,
 }
@@ -54,10 +56,13 @@ pub struct Ended {
     pub rest: Option<u64>,
     /// What was wrong there.
     pub error: Option<io::Error>,
+    /// The columns whose dates may be in another order than the server assumes.
+    pub date_doubts: Vec<Doubt>,
 }
 
 impl Reader {
     /// Opens a file, and finds out how it is written. `read` follows its bytes.
+    /// With `check_dates`, the reader looks for ambiguous dates.
     ///
     /// # Errors
     /// Why it cannot be read, or not without being told more.
@@ -65,6 +70,7 @@ impl Reader {
         args: LoadArgs,
         columns: Vec<TableColumn>,
         file: &Path,
+        check_dates: bool,
         read: Arc<AtomicU64>,
         counters: Arc<Counters>,
         rejects: Arc<RejectFile>,
@@ -84,6 +90,7 @@ impl Reader {
             Source::Csv(_, layout) => (layout.columns.as_slice(), char::from(layout.delimiter), args.null.as_str()),
             _ => (columns.as_slice(), ',', ""),
         };
+        let dates = if check_dates { DateCheck::new(columns_read, delimiter as u8) } else { DateCheck::default() };
         let names: Vec<String> = columns_read.iter().map(|c| quote_ident(&c.name)).collect();
         let statement = format!(
             "COPY {} ({}) FROM STDIN WITH (FORMAT csv, DELIMITER {}, NULL {})",
@@ -93,7 +100,7 @@ impl Reader {
             quote_literal(null)
         );
         let (statement, batch) = (statement.into(), Batch::default());
-        Ok(Self { args, columns, source, first, statement, batch, counters, rejects })
+        Ok(Self { args, columns, source, first, statement, batch, dates, counters, rejects })
     }
 
     /// What is counted: objects where lines are none.
@@ -117,7 +124,11 @@ impl Reader {
             if self.counters.stop.load(Ordering::Acquire) {
                 // What was read but not sent counts as not read.
                 let unsent = self.batch.lines.first().copied();
-                return Ended { rest: Some(unsent.unwrap_or(self.line())), error: None };
+                return Ended {
+                    rest: Some(unsent.unwrap_or(self.line())),
+                    error: None,
+                    date_doubts: self.dates.doubts(),
+                };
             }
             let before = self.line();
             match self.step(&mut record) {
@@ -126,7 +137,7 @@ impl Reader {
                 Err(error) => {
                     // The rows before are good.
                     self.send(sender);
-                    return Ended { rest: Some(before), error: Some(error) };
+                    return Ended { rest: Some(before), error: Some(error), date_doubts: self.dates.doubts() };
                 }
             }
             if self.batch.len() >= self.args.batch_rows as usize || self.batch.data.len() >= BATCH_BYTES {
@@ -134,7 +145,7 @@ impl Reader {
             }
         }
         self.send(sender);
-        Ended::default()
+        Ended { date_doubts: self.dates.doubts(), ..Ended::default() }
     }
 
     /// Reads one record; false at the end.
@@ -168,6 +179,7 @@ impl Reader {
                 // Servers before PostgreSQL 18 would take it for the end of the data.
                 return self.refuse(line, record, "a line that is only \\. ends a COPY; quote it");
             }
+            self.dates.observe(line, row);
             self.batch.data.extend_from_slice(row);
             self.batch.data.push(b'\n');
             self.batch.end_row(line);
@@ -181,6 +193,7 @@ impl Reader {
             self.batch.data.truncate(before);
             return self.refuse(line, record, &bad.0);
         }
+        self.dates.observe(line, &self.batch.data[before..]);
         self.batch.end_row(line);
         let (raw, ends) = self.batch.raw.get_or_insert_default();
         raw.extend_from_slice(record);

@@ -202,3 +202,27 @@ fn a_directory_has_a_file_for_each_table() {
     assert!(output.status.success(), "{}", text(&output));
     assert_eq!(one(&server, "SELECT count(*) || '/' || (SELECT count(*) FROM areas) FROM zones"), "2/1");
 }
+
+#[test]
+fn ambiguous_dates_get_a_warning_unless_their_order_is_given() {
+    let server = Atoll::start();
+    one(&server, "CREATE TABLE births (id int PRIMARY KEY, born date)");
+    let directory = tempfile::tempdir().expect("a directory");
+    let cases: [(&str, &str, &[&str], &str, bool); 6] = [
+        ("csv", "id;born\n1;02.01.2001\n", &[], "2001-02-01", true),
+        ("json", "{\"id\": 1, \"born\": \"02/01/2001\"}\n", &[], "2001-02-01", true),
+        ("csv", "id;born\n1;02.01.2001\n", &["--date-order", "dmy"], "2001-01-02", false),
+        ("csv", "id;born\n1;02.01.2001\n", &["--date-order", "mdy"], "2001-02-01", false),
+        ("csv", "id,born\n1,02/01/2001\n2,02/13/2001\n", &[], "2001-02-01", false),
+        ("csv", "id,born\n1,2001-01-02\n", &[], "2001-01-02", false),
+    ];
+    for (extension, content, flags, born, warns) in cases {
+        let file = directory.path().join(format!("births.{extension}"));
+        std::fs::write(&file, content).expect("a file");
+        one(&server, "TRUNCATE births");
+        let output = load(&server).arg("births").arg(&file).args(flags).output().expect("the program runs");
+        assert!(output.status.success(), "{content:?} {flags:?}: {}", text(&output));
+        assert_eq!(text(&output).contains("--date-order"), warns, "{content:?} {flags:?}: {}", text(&output));
+        assert_eq!(one(&server, "SELECT born FROM births WHERE id = 1"), born, "{content:?} {flags:?}");
+    }
+}

@@ -41,5 +41,6 @@ mod sites;
 mod slt;
 mod small_plans;
 mod splits;
+mod stale_state;
 mod tpch;
 mod verify;

@@ -22,6 +22,7 @@ mod materialized;
 mod names;
 mod privileges;
 mod remove;
+mod restart;
 mod roles;
 mod succession;
 #[cfg(test)]
@@ -30,6 +31,7 @@ mod topics;
 mod words;
 
 pub use names::choose as choose_name;
+pub use words::RESERVED_WORDS;
 
 use super::{Catalog, CatalogCommand, NamedObject, NewSequence, OptionChange, Sequence, Site, SiteEngine, View};
 use crate::{CatalogVersion, ColumnId, Error, ErrorKind, RelationId, Result, SiteId};
@@ -88,6 +90,7 @@ impl Catalog {
                 Ok(())
             }
             CatalogCommand::DropSequence { name } => self.drop_sequence(name),
+            CatalogCommand::RestartSequence { name } => self.restart_sequence(name),
             CatalogCommand::CreateBlobs => self.create_blobs(),
             CatalogCommand::CreateEndpoint { definition, depends_on, replace } => {
                 self.create_endpoint(definition, depends_on, *replace)
@@ -96,8 +99,8 @@ impl Catalog {
             CatalogCommand::CreateTopic { table, retention, broker } => {
                 self.create_topic(table, *retention, broker.as_deref())
             }
-            CatalogCommand::CreateMaterialized { table, query, depends_on, refresh, as_of } => {
-                self.create_materialized(table, query, depends_on, *refresh, *as_of)
+            CatalogCommand::CreateMaterialized { table, query, depends_on, refresh, as_of, settings } => {
+                self.create_materialized(table, query, depends_on, *refresh, *as_of, settings.clone())
             }
             CatalogCommand::Refresh { name, as_of } => self.refresh(name, *as_of),
             CatalogCommand::SetRefresh { name, refresh } => self.set_refresh(name, *refresh),

@@ -194,6 +194,8 @@ pub enum CatalogCommand {
         refresh: Option<u64>,
         /// When its query was run.
         as_of: Option<i64>,
+        /// The settings of the creating session.
+        settings: Option<super::RefreshSettings>,
     },
     /// REFRESH MATERIALIZED VIEW: empties it. Whoever applies it brings its new rows, if it has a time.
     Refresh {
@@ -326,6 +328,12 @@ pub enum CatalogCommand {
     RevokeAll {
         /// The role.
         role: String,
+    },
+    /// ALTER SEQUENCE … RESTART: gives the sequence a new id, and with it a new counter. A rollback returns to the old
+    /// counter.
+    RestartSequence {
+        /// The sequence's name.
+        name: String,
     },
 }
 

@@ -17,7 +17,7 @@ mod table;
 mod topic;
 
 pub use access::*;
-pub use apply::choose_name;
+pub use apply::{RESERVED_WORDS, choose_name};
 pub use blob::*;
 pub use command::*;
 pub use endpoint::*;

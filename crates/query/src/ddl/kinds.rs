@@ -3,7 +3,8 @@
 use super::{Binder, Bound, options};
 use crate::clock;
 use crate::pg::parse::{CreateTable, TableKind};
-use atoll_model::{CatalogCommand, Error, ErrorKind, NewTable, Result};
+use crate::pg::zones;
+use atoll_model::{CatalogCommand, Error, ErrorKind, NewTable, RefreshSettings, Result};
 
 /// Options that only one kind of table has, in seconds; `Some(None)`: none.
 pub(super) struct Periods {
@@ -36,7 +37,8 @@ impl Binder<'_> {
                 let query = query.to_string();
                 let depends_on = self.relations_named(std::iter::once(query.as_str()))?;
                 let (refresh, as_of) = (periods.refresh.flatten(), (!create.no_data).then(clock::now));
-                let command = CatalogCommand::CreateMaterialized { table, query, depends_on, refresh, as_of };
+                let settings = Some(RefreshSettings::of(zones::of(self.state.config_options())));
+                let command = CatalogCommand::CreateMaterialized { table, query, depends_on, refresh, as_of, settings };
                 Bound::one("CREATE MATERIALIZED VIEW", command)
             }
             _ => Bound::one("CREATE TABLE", CatalogCommand::CreateTable(table)),

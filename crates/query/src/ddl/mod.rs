@@ -53,7 +53,7 @@ pub enum Step {
     },
     /// Runs a statement (rows copied from an old table to a new one).
     Run(String),
-    /// `setval`: the sequence's next value is this one.
+    /// Sets the next value of the counter that a preceding [`CatalogCommand::RestartSequence`] has created.
     Restart {
         /// The sequence.
         sequence: String,

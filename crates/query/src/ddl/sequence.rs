@@ -50,6 +50,7 @@ impl Binder<'_> {
                     sequence.min, sequence.max
                 )));
             }
+            bound.apply(CatalogCommand::RestartSequence { name: name.into() });
             bound.steps.push(super::Step::Restart { sequence: name.into(), value });
         }
         if let Some((table, column)) = owned_by {

@@ -2,7 +2,8 @@
 //!
 //! Invariant: text is read and written by `atoll_model::text` in either direction; a number that becomes an integer is rounded (half
 //! away from zero, floating point half to even) and checked; `varchar(n)` and `char(n)` cut what a cast gives them, `timestamp(p)` and
-//! `time(p)` round it. All other casts stay the planner's, so that its optimizations see them.
+//! `time(p)` round it. A cast that the optimizer would wrongly treat as monotonic or lossless becomes a function too.
+//! All other casts stay the planner's, so that its optimizations see them.
 
 use super::functions::{from_float, interval_of, of_interval_text};
 use super::zones;
@@ -197,10 +198,22 @@ fn differs(source: &SqlType, target: &SqlType, metadata: &HashMap<String, String
             // Arithmetic on dates is planned as arithmetic on their days.
             if metadata.contains_key(PLANNED_KEY) { false } else { return Err(no_cast(source, target)) }
         }
+        // DataFusion assumes that every cast between temporal types preserves order, but a time wraps at midnight.
+        (SqlType::Timestamp(_) | SqlType::TimestampTz(_), SqlType::Time(_)) => true,
+        // DataFusion rewrites `CAST(x) > 1` to `x > 1`, which is wrong if the cast rounds.
+        (a, b) if scale(a).zip(scale(b)).is_some_and(|(from, to)| to < from) => true,
         // Arrow's clocks show UTC.
         (a, b) if moment(a) && moment(b) && zones::matters(a) != zones::matters(b) && !zone.is_utc() => true,
         (_, b) => b.second_digits().is_some(),
     })
+}
+
+/// The number of digits after the decimal point, if the type is `numeric`.
+fn scale(ty: &SqlType) -> Option<i8> {
+    match ty {
+        SqlType::Numeric(limits) => Some(limits.map_or(atoll_model::UNCONSTRAINED_SCALE, |(_, scale)| scale)),
+        _ => None,
+    }
 }
 
 fn no_cast(from: &SqlType, to: &SqlType) -> DataFusionError {

@@ -55,14 +55,27 @@ fn apart(expr: Expr, number: &mut u64) -> Result<Transformed<Expr>> {
     let right = right.transform_up(|e| {
         Ok(match e {
             Expr::InList(InList { expr, list, negated }) if shared.contains(&expr) => {
-                *number += 1;
-                let same = ScalarFunction::new_udf(SAME.clone(), vec![*expr, lit(*number)]);
-                Transformed::yes(Expr::InList(InList { expr: Box::new(Expr::ScalarFunction(same)), list, negated }))
+                Transformed::yes(Expr::InList(InList { expr: Box::new(distinct(*expr, number)), list, negated }))
+            }
+            Expr::ScalarFunction(mut call) if searched(&call).is_some_and(|operand| shared.contains(operand)) => {
+                call.args[1] = distinct(std::mem::take(&mut call.args[1]), number);
+                Transformed::yes(Expr::ScalarFunction(call))
             }
             other => Transformed::no(other),
         })
     })?;
     Ok(Transformed::yes(Expr::BinaryExpr(BinaryExpr { left, op, right: Box::new(right.data) })))
+}
+
+/// Wraps an operand so that it equals no other expression.
+fn distinct(operand: Expr, number: &mut u64) -> Expr {
+    *number += 1;
+    Expr::ScalarFunction(ScalarFunction::new_udf(SAME.clone(), vec![operand, lit(*number)]))
+}
+
+/// The operand `x` of `x = ANY (array)`, which the optimizer turns into a list if the array is constant.
+fn searched(call: &ScalarFunction) -> Option<&Expr> {
+    call.args.get(1).filter(|_| call.name() == "array_has")
 }
 
 /// What lists are asked about, anywhere in an expression.
@@ -73,6 +86,7 @@ fn operands(expr: &Expr) -> Vec<&Expr> {
         match expr {
             Expr::InList(InList { expr, .. }) => found.push(expr.as_ref()),
             Expr::BinaryExpr(BinaryExpr { left, right, .. }) => todo.extend([left.as_ref(), right.as_ref()]),
+            Expr::ScalarFunction(call) => found.extend(searched(call)),
             Expr::Not(inner) => todo.push(inner),
             _ => {}
         }

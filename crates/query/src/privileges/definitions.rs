@@ -118,6 +118,7 @@ fn may_apply(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Result<
         | CatalogCommand::DropTable { name, .. }
         | CatalogCommand::DropView { name, .. }
         | CatalogCommand::DropSequence { name }
+        | CatalogCommand::RestartSequence { name }
         | CatalogCommand::DropIndex { name } => owns(catalog, role, name),
         CatalogCommand::Truncate { tables, restart_identity } => {
             for table in tables {

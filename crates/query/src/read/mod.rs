@@ -8,11 +8,13 @@
 
 mod access;
 mod advice;
+mod any_array;
 mod apply;
 mod asked_below;
 mod by_fragment;
 mod catalog;
 mod conditions;
+mod connectives;
 mod correlation;
 mod dependencies;
 mod engine;

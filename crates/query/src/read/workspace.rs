@@ -124,6 +124,7 @@ impl Workspace {
             .with_optimizer_rules(super::dependencies::rules())
             .with_analyzer_rule(Arc::new(CheckedArithmetic))
             .with_analyzer_rule(Arc::new(pg::VectorArrays))
+            .with_analyzer_rule(Arc::new(super::any_array::ThreeValuedAny))
             .with_analyzer_rule(Arc::new(AskedBelow))
             .with_analyzer_rule(Arc::new(super::scalars::ScalarsMayBeNull))
             .with_analyzer_rule(Arc::new(EqualByKey))
@@ -157,6 +158,8 @@ impl Workspace {
             spread = state;
             &spread
         };
+        let hidden = super::connectives::hide_order(plan).map_err(map_error)?;
+        let plan = hidden.as_ref().unwrap_or(plan);
         let planner = state.query_planner();
         let planned = match planner.create_physical_plan(plan, state).await {
             Err(error) => {

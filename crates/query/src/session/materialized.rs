@@ -8,7 +8,7 @@ use crate::clock;
 use crate::ddl::Step;
 use crate::dml;
 use crate::privileges;
-use atoll_model::{CatalogCommand, Error, ErrorKind, NewColumn, Result, Row, SqlType, Value};
+use atoll_model::{CatalogCommand, Error, ErrorKind, NewColumn, RefreshSettings, Result, Row, SqlType, Value};
 use atoll_ports::cluster::{FragmentRef, TableLock, Transaction};
 use atoll_ports::session::Execution;
 use datafusion::arrow::datatypes::{DataType, Schema};
@@ -35,7 +35,9 @@ impl SqlSession {
         let found = if with_data {
             let owner = catalog.owner_of(table.id);
             privileges::may_read(&view.query, &self.footing(catalog.clone()), owner)?;
-            let cx = self.context_of(&cx.txn, bound, owner)?;
+            // Manual and automatic refreshes of one view must agree. Other views follow the session, as in PostgreSQL.
+            let stored = view.settings.as_ref().filter(|_| view.refresh.is_some());
+            let cx = self.context_of(&cx.txn, bound, owner, stored)?;
             self.rows_of_view(&cx, &view.query).await?
         } else {
             (vec![], vec![])
@@ -60,9 +62,21 @@ impl SqlSession {
     }
 
     /// A statement's context in which functions and views, too, see another role at work: nobody's query does more for whoever refreshes it.
-    fn context_of(&mut self, txn: &Arc<dyn Transaction>, bound: &Bound, role: &str) -> Result<StatementContext> {
-        let own = self.settings.clone();
-        Arc::make_mut(&mut self.settings).set_role(Some(role), txn.catalog().is_superuser(role), false);
+    /// If `stored` is given, it replaces the session's time zone and date style.
+    fn context_of(
+        &mut self,
+        txn: &Arc<dyn Transaction>,
+        bound: &Bound,
+        role: &str,
+        stored: Option<&RefreshSettings>,
+    ) -> Result<StatementContext> {
+        let mut settings = (*self.settings).clone();
+        settings.set_role(Some(role), txn.catalog().is_superuser(role), false);
+        if let Some(stored) = stored {
+            settings.set("TimeZone", Some(stored.time_zone.as_str()))?;
+            settings.set("DateStyle", Some(stored.date_style.as_str()))?;
+        }
+        let own = std::mem::replace(&mut self.settings, Arc::new(settings));
         let context = self.context(txn, bound, vec![]);
         self.settings = own;
         context

@@ -117,6 +117,10 @@ impl SqlSession {
                         Error::new(ErrorKind::UndefinedTable, format!("relation \"{sequence}\" does not exist"))
                     })?;
                     self.engine.cluster.set_sequence(id, value, false).await?;
+                    // The sequence has a new id, but a restart does not affect `currval`.
+                    let mut values = self.sequences.lock();
+                    let current = checked.sequence(&sequence).and_then(|old| values.by_sequence.get(&old.id).copied());
+                    values.by_sequence.extend(current.map(|current| (id, current)));
                 }
             }
         }

@@ -4,7 +4,8 @@
 //! published no later than the snapshots that show them. A reader takes its snapshot S first and then asks for the version V: if
 //! V ≤ S, no commit beyond S has touched the fragment, and what S shows is exactly version V; if V > S, the reader goes to the rows.
 //!
-//! Invariants: a column is kept under the version it was read at and is used for no other; the bytes kept stay below the capacity;
+//! Invariants: a column is kept under the version and the definition it was read with, and is used for no other;
+//! the bytes kept stay below the capacity;
 //! chunks of all columns of one version have the same lengths, since they are cut by rows and by the stored rows' bytes alone.
 
 use super::codec::TableCodec;
@@ -12,7 +13,7 @@ use super::read::{RowBatches, ScanPlan};
 use crate::kv::{Space, Store, Txn, View};
 use arrow_array::{Array, ArrayRef, NullArray, RecordBatch, RecordBatchOptions};
 use arrow_schema::{Schema, SchemaRef};
-use atoll_model::{Error, Result, SqlType};
+use atoll_model::{Error, Result, SqlType, Value};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -25,10 +26,36 @@ const ROW_COUNT: u16 = u16::MAX;
 /// What the columns of one fragment at one site are found by: site's index, fragment, column's id.
 type Key = (u32, u32, u16);
 
+/// The parts of a column's definition that determine its decoded values.
+///
+/// The id alone does not identify a column: after a rolled-back `ADD COLUMN`, the next new column gets the same id,
+/// and the fragment's version does not change.
+struct Decoding {
+    ty: SqlType,
+    /// The value for rows that were written before the column was added.
+    missing: Value,
+}
+
+impl PartialEq for Decoding {
+    fn eq(&self, other: &Self) -> bool {
+        self.ty == other.ty && identical(&self.missing, &other.missing)
+    }
+}
+
+/// Compares floats by their bits, so that NaN equals itself and -0 differs from 0.
+fn identical(a: &Value, b: &Value) -> bool {
+    match (a, b) {
+        (Value::Float4(a), Value::Float4(b)) => a.to_bits() == b.to_bits(),
+        (Value::Float8(a), Value::Float8(b)) => a.to_bits() == b.to_bits(),
+        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| identical(a, b)),
+        _ => a == b,
+    }
+}
+
 /// One column of one version of a fragment.
 struct CachedColumn {
     version: u64,
-    ty: SqlType,
+    decoding: Decoding,
     chunks: Vec<ArrayRef>,
     bytes: u32,
 }
@@ -52,8 +79,8 @@ impl ColumnCache {
         Arc::new(ColumnCache { columns, largest })
     }
 
-    fn get(&self, key: Key, version: u64, ty: &SqlType) -> Option<Arc<CachedColumn>> {
-        self.columns.get(&key).filter(|column| column.version == version && column.ty == *ty)
+    fn get(&self, key: Key, version: u64, decoding: &Decoding) -> Option<Arc<CachedColumn>> {
+        self.columns.get(&key).filter(|column| column.version == version && column.decoding == *decoding)
     }
 }
 
@@ -67,7 +94,7 @@ enum Source {
 /// A column on its way into the cache.
 struct Filling {
     key: Key,
-    ty: SqlType,
+    decoding: Decoding,
     chunks: Vec<ArrayRef>,
     bytes: usize,
 }
@@ -112,23 +139,26 @@ impl ColumnBatches {
         if version > view.timestamp() {
             return Ok(None);
         }
-        let wanted: Vec<(u16, SqlType)> = if plan.columns.is_empty() {
-            vec![(ROW_COUNT, SqlType::Bool)]
+        let wanted: Vec<(u16, Decoding)> = if plan.columns.is_empty() {
+            vec![(ROW_COUNT, Decoding { ty: SqlType::Bool, missing: Value::Null })]
         } else {
             plan.columns
                 .iter()
-                .map(|at| codec.slots.get(*at).cloned())
+                .map(|at| {
+                    let column = codec.table.columns.get(*at)?;
+                    Some((column.id.0, Decoding { ty: column.ty.clone(), missing: column.missing.clone() }))
+                })
                 .collect::<Option<_>>()
                 .ok_or_else(|| Error::internal(format!("a column beyond those of table {}", codec.table.name)))?
         };
         let (mut sources, mut missing, mut filling) = (Vec::with_capacity(wanted.len()), vec![], vec![]);
-        for (position, (slot, ty)) in wanted.into_iter().enumerate() {
+        for (position, (slot, decoding)) in wanted.into_iter().enumerate() {
             let key = (space.index, fragment, slot);
-            sources.push(match cache.get(key, version, &ty) {
+            sources.push(match cache.get(key, version, &decoding) {
                 Some(kept) => Source::Kept(kept),
                 None => {
                     missing.extend(plan.columns.get(position));
-                    filling.push(Filling { key, ty, chunks: vec![], bytes: 0 });
+                    filling.push(Filling { key, decoding, chunks: vec![], bytes: 0 });
                     Source::Read(filling.len() - 1)
                 }
             });
@@ -197,7 +227,8 @@ impl ColumnBatches {
         for filling in self.filling.drain(..).filter(|f| f.bytes <= self.cache.largest) {
             // Below `largest`, which fits.
             let bytes = u32::try_from(filling.bytes).unwrap_or(u32::MAX);
-            let column = CachedColumn { version: self.version, ty: filling.ty, chunks: filling.chunks, bytes };
+            let column =
+                CachedColumn { version: self.version, decoding: filling.decoding, chunks: filling.chunks, bytes };
             self.cache.columns.insert(filling.key, Arc::new(column));
         }
     }

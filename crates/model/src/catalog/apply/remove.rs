@@ -191,26 +191,10 @@ impl Catalog {
                 renewed.insert(fragment.id, fresh);
                 fragment.id = fresh;
             }
-            if restart_identity {
-                for column in &mut table.columns {
-                    let Some(Generated::ByDefault(old) | Generated::Always(old)) = &mut column.generated else {
-                        continue;
-                    };
-                    // A new id is a new position in the store.
-                    let fresh = RelationId(self.fresh_id()?);
-                    if let Some(sequence) = self.sequences.remove(old) {
-                        let mut sequence = (*sequence).clone();
-                        sequence.id = fresh;
-                        self.names.insert(sequence.name.clone(), NamedObject::Sequence(fresh));
-                        self.sequences.insert(fresh, Arc::new(sequence));
-                    }
-                    if let Some(list) = self.access.lists.remove(old) {
-                        self.access.lists.insert(fresh, list);
-                    }
-                    *old = fresh;
-                }
-            }
             self.tables.insert(*id, Arc::new(table));
+            if restart_identity {
+                self.restart_owned_sequences(*id)?;
+            }
         }
         for table in self.tables.values_mut() {
             let stale =

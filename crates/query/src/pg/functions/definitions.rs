@@ -89,18 +89,7 @@ pub fn constraints(table: &Table) -> Vec<Constraint<'_>> {
     all
 }
 
-/// PostgreSQL's reserved words, those that name functions or types alone included: as names they need quotes.
-#[rustfmt::skip]
-pub const RESERVED: [&str; 100] = [
-    "all", "analyse", "analyze", "and", "any", "array", "as", "asc", "asymmetric", "authorization", "binary", "both", "case", "cast",
-    "check", "collate", "collation", "column", "concurrently", "constraint", "create", "cross", "current_catalog", "current_date",
-    "current_role", "current_schema", "current_time", "current_timestamp", "current_user", "default", "deferrable", "desc", "distinct",
-    "do", "else", "end", "except", "false", "fetch", "for", "foreign", "freeze", "from", "full", "grant", "group", "having", "ilike",
-    "in", "initially", "inner", "intersect", "into", "is", "isnull", "join", "lateral", "leading", "left", "like", "limit", "localtime",
-    "localtimestamp", "natural", "not", "notnull", "null", "offset", "on", "only", "or", "order", "outer", "overlaps", "placing",
-    "primary", "references", "returning", "right", "select", "session_user", "similar", "some", "symmetric", "table", "tablesample",
-    "then", "to", "trailing", "true", "union", "unique", "user", "using", "variadic", "verbose", "when", "where", "window", "with",
-];
+pub use atoll_model::RESERVED_WORDS as RESERVED;
 
 /// A name, quoted where SQL needs it.
 pub fn quote_ident(name: &str) -> String {

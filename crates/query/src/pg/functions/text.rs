@@ -179,13 +179,6 @@ pub(super) fn functions() -> Vec<Scalar> {
         }),
         bytes("octet_length", 1),
         bytes("bit_length", 8),
-        // NULL for an array with NULLs, otherwise false: what `= ANY` over it is when nothing equals.
-        Scalar::new("atoll_null_within", 1..=1, SqlType::Bool, |_, args| {
-            Ok(match &args[0] {
-                Value::Array(items) if items.iter().any(Value::is_null) => Value::Null,
-                _ => Value::Bool(false),
-            })
-        }),
         // ARRAY(SELECT …) of no rows is an empty array.
         Scalar::new("atoll_or_empty", 1..=1, SqlType::Text, |_, args| {
             Ok(if args[0].is_null() { Value::Array(vec![]) } else { args[0].clone() })

@@ -5,7 +5,7 @@
 //! and compare, with NULL where SQL says so.
 
 use super::shapes::parse_query;
-use super::{binary, call, nested, null};
+use super::{binary, nested, null};
 use crate::syntax;
 use atoll_model::{Error, ErrorKind, Result};
 use datafusion::sql::sqlparser::ast::{
@@ -171,18 +171,11 @@ fn as_value(expr: &Expr) -> Result<Option<Expr>> {
         }
         Expr::AnyOp { left, compare_op, right, .. } => match right.as_ref() {
             Expr::Subquery(subquery) => compared(left, compare_op, subquery, true)?,
-            Expr::Value(_) => return Ok(None),
-            // The planner leaves an array's NULLs out.
-            array => nested(binary(expr.clone(), Op::Or, call("atoll_null_within", vec![array.clone()]))),
+            _ => return Ok(None),
         },
         Expr::AllOp { left, compare_op, right } => match right.as_ref() {
             Expr::Subquery(subquery) => compared(left, compare_op, subquery, false)?,
-            Expr::Value(_) => return Ok(None),
-            array => {
-                let unknown = call("atoll_null_within", vec![array.clone()]);
-                let not = Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(unknown) };
-                nested(binary(expr.clone(), Op::And, not))
-            }
+            _ => return Ok(None),
         },
         _ => return Ok(None),
     }))

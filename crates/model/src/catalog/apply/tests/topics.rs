@@ -68,6 +68,7 @@ fn a_materialized_view_is_emptied_and_never_goes_back() {
         depends_on: vec!["t".into()],
         refresh: None,
         as_of: None,
+        settings: None,
     });
     let refresh = |name: &str, as_of| CatalogCommand::Refresh { name: name.into(), as_of };
     let before = s.table("v").fragments[0].id;

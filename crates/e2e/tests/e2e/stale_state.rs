@@ -1,0 +1,67 @@
+//! Results that must not depend on a rolled-back definition, or on which session refreshes a materialized view.
+
+use atoll_e2e::asking::{becomes, connect, rows, run};
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::server::Atoll;
+
+#[test]
+fn a_rolled_back_column_leaves_no_values_in_the_cache() {
+    let server = Atoll::start();
+    let mut client = connect(&server);
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY)");
+    run(&mut client, "INSERT INTO t SELECT i FROM generate_series(1, 20000) g(i)");
+    run(&mut client, "BEGIN; ALTER TABLE t ADD c int DEFAULT 5");
+    assert_eq!(rows(&mut client, "SELECT sum(c) FROM t"), ["100000"]);
+    run(&mut client, "ROLLBACK");
+    run(&mut client, "BEGIN; SAVEPOINT s; ALTER TABLE t ADD c int DEFAULT 6");
+    assert_eq!(rows(&mut client, "SELECT sum(c) FROM t"), ["120000"]);
+    run(&mut client, "ROLLBACK TO s");
+    run(&mut client, "ALTER TABLE t ADD d int DEFAULT 7");
+    run(&mut client, "COMMIT");
+    assert_eq!(rows(&mut client, "SELECT min(d) FROM t"), ["7"]);
+}
+
+#[test]
+fn a_sequence_restart_is_transactional_on_every_node() {
+    let cluster = Cluster::start(3);
+    let mut clients: Vec<_> = (1..=3).map(|id| connect(cluster.node(id))).collect();
+    run(&mut clients[0], "CREATE SEQUENCE q START 5");
+    let mut next = 5;
+    for at in 0..3 {
+        let other = (at + 1) % 3;
+        run(&mut clients[at], "BEGIN; ALTER SEQUENCE q RESTART WITH 1");
+        assert_eq!(rows(&mut clients[at], "SELECT nextval('q')"), ["1"]);
+        run(&mut clients[at], "ROLLBACK");
+        assert_eq!(rows(&mut clients[other], "SELECT nextval('q')"), [next.to_string()]);
+
+        next += 100;
+        run(&mut clients[at], &format!("BEGIN; ALTER SEQUENCE q RESTART WITH {next}"));
+        assert_eq!(rows(&mut clients[at], "SELECT nextval('q')"), [next.to_string()]);
+        run(&mut clients[at], "COMMIT");
+        assert_eq!(rows(&mut clients[other], "SELECT nextval('q')"), [(next + 1).to_string()]);
+        next += 2;
+    }
+}
+
+#[test]
+fn a_refresh_uses_the_settings_of_the_creating_session() {
+    let server = Atoll::start();
+    let (mut tokyo, mut utc) = (connect(&server), connect(&server));
+    run(&mut tokyo, "SET TimeZone = 'Asia/Tokyo'; SET DateStyle = 'ISO, DMY'");
+    run(&mut tokyo, "CREATE TABLE t (id int PRIMARY KEY, at timestamptz, written text)");
+    run(&mut tokyo, "INSERT INTO t VALUES (1, '2024-05-31 20:00+00', '02.01.2001')");
+    let query = "SELECT id, at::date AS day, written::date AS parsed FROM t";
+    run(&mut tokyo, &format!("CREATE MATERIALIZED VIEW automatic WITH (refresh = '1 s') AS {query}"));
+    run(&mut tokyo, &format!("CREATE MATERIALIZED VIEW manual AS {query}"));
+
+    run(&mut utc, "UPDATE t SET id = 2");
+    becomes(&mut utc, "SELECT id FROM automatic", &["2"]);
+    assert_eq!(rows(&mut utc, "SELECT day, parsed FROM automatic"), ["2024-06-01,2001-01-02"]);
+    run(&mut utc, "ALTER MATERIALIZED VIEW automatic SET (refresh = '1 hour')");
+    run(&mut utc, "REFRESH MATERIALIZED VIEW automatic");
+    assert_eq!(rows(&mut utc, "SELECT day, parsed FROM automatic"), ["2024-06-01,2001-01-02"]);
+
+    // Without the option `refresh`, the refreshing session decides, as in PostgreSQL.
+    run(&mut utc, "REFRESH MATERIALIZED VIEW manual");
+    assert_eq!(rows(&mut utc, "SELECT day, parsed FROM manual"), ["2024-05-31,2001-02-01"]);
+}

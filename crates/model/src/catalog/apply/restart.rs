@@ -1,0 +1,75 @@
+//! Transactional restarts of sequences.
+//!
+//! A sequence's counter is stored under its id, outside of any transaction. A restart therefore moves the sequence to a
+//! new id: a commit makes the new counter current, and a rollback leaves the old one untouched.
+//!
+//! Invariant: after a restart, nothing in the catalog refers to the old id.
+
+use super::names::no_relation;
+use crate::catalog::{Catalog, Column, Generated, NamedObject, Sequence};
+use crate::{RelationId, Result};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+impl Catalog {
+    /// ALTER SEQUENCE … RESTART
+    pub(super) fn restart_sequence(&mut self, name: &str) -> Result<()> {
+        let sequence = self.sequence(name).cloned().ok_or_else(|| no_relation(name))?;
+        self.renumber_sequence(&sequence)
+    }
+
+    /// TRUNCATE … RESTART IDENTITY
+    pub(super) fn restart_owned_sequences(&mut self, table: RelationId) -> Result<()> {
+        let owned = self.sequences.values().filter(|s| s.owned_by.is_some_and(|(owner, _)| owner == table));
+        let owned: Vec<Arc<Sequence>> = owned.cloned().collect();
+        owned.iter().try_for_each(|sequence| self.renumber_sequence(sequence))
+    }
+
+    fn renumber_sequence(&mut self, sequence: &Sequence) -> Result<()> {
+        let (old, new) = (sequence.id, RelationId(self.fresh_id()?));
+        self.sequences.remove(&old);
+        self.sequences.insert(new, Arc::new(Sequence { id: new, ..sequence.clone() }));
+        self.names.insert(sequence.name.clone(), NamedObject::Sequence(new));
+        move_entry(&mut self.access.owners, old, new);
+        move_entry(&mut self.access.lists, old, new);
+        move_entry(&mut self.comments, old, new);
+
+        // Only the objects that refer to the sequence are copied: a table that is copied is locked until the commit.
+        let generators = [Some(Generated::ByDefault(old)), Some(Generated::Always(old))];
+        let uses = |column: &Column| generators.contains(&column.generated);
+        for table in self.tables.values_mut().filter(|table| table.columns.iter().any(uses)) {
+            for column in &mut Arc::make_mut(table).columns {
+                if let Some(Generated::ByDefault(id) | Generated::Always(id)) = &mut column.generated
+                    && *id == old
+                {
+                    *id = new;
+                }
+            }
+        }
+        for view in self.views.values_mut().filter(|view| view.depends_on.contains(&old)) {
+            replace_id(&mut Arc::make_mut(view).depends_on, old, new);
+        }
+        for view in self.materialized.values_mut().filter(|view| view.depends_on.contains(&old)) {
+            replace_id(&mut Arc::make_mut(view).depends_on, old, new);
+        }
+        for endpoint in self.endpoints.values_mut().filter(|endpoint| endpoint.depends_on.contains(&old)) {
+            replace_id(&mut Arc::make_mut(endpoint).depends_on, old, new);
+        }
+        for consumer in self.consumers.values_mut().filter(|consumer| consumer.depends_on.contains(&old)) {
+            replace_id(&mut Arc::make_mut(consumer).depends_on, old, new);
+        }
+        Ok(())
+    }
+}
+
+fn move_entry<T>(map: &mut BTreeMap<RelationId, T>, old: RelationId, new: RelationId) {
+    if let Some(value) = map.remove(&old) {
+        map.insert(new, value);
+    }
+}
+
+fn replace_id(ids: &mut [RelationId], old: RelationId, new: RelationId) {
+    for id in ids.iter_mut().filter(|id| **id == old) {
+        *id = new;
+    }
+}

@@ -1,0 +1,102 @@
+//! Splits stored SQL text into tokens, without whitespace and comments.
+//!
+//! Invariant: no part of a string literal or a comment becomes a name. Any text can be split, even invalid SQL.
+
+use std::ops::Range;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// A keyword or an unquoted name.
+    Word,
+    QuotedName,
+    /// A string or a number.
+    Literal,
+    /// `::` or any other single character.
+    Symbol,
+}
+
+pub(super) struct Token {
+    pub(super) kind: Kind,
+    /// Words are in lower case, and quoted names are without their quotes.
+    pub(super) text: String,
+    /// The token's bytes in the SQL text.
+    pub(super) span: Range<usize>,
+}
+
+impl Token {
+    /// Whether the token is this keyword or symbol.
+    pub(super) fn is(&self, text: &str) -> bool {
+        matches!(self.kind, Kind::Word | Kind::Symbol) && self.text == text
+    }
+
+    pub(super) fn is_name(&self) -> bool {
+        matches!(self.kind, Kind::Word | Kind::QuotedName)
+    }
+}
+
+pub(super) fn tokenize(sql: &str) -> Vec<Token> {
+    let mut tokens = vec![];
+    let mut start = 0;
+    while start < sql.len() {
+        let (kind, length) = scan(&sql[start..]);
+        let span = start..start + length;
+        start = span.end;
+        let Some(kind) = kind else { continue };
+        let source = &sql[span.clone()];
+        let text = match kind {
+            Kind::QuotedName => source[1..].strip_suffix('"').unwrap_or_default().replace("\"\"", "\""),
+            Kind::Literal => String::new(),
+            Kind::Word | Kind::Symbol => source.to_ascii_lowercase(),
+        };
+        tokens.push(Token { kind, text, span });
+    }
+    tokens
+}
+
+/// Returns the kind and length of the first token of a non-empty text. Whitespace and comments have no kind.
+fn scan(text: &str) -> (Option<Kind>, usize) {
+    let word = || text.find(|c| !is_word(c)).unwrap_or(text.len());
+    let first = text.chars().next().unwrap_or(' ');
+    match text.as_bytes() {
+        [b'-', b'-', ..] => (None, text.find('\n').unwrap_or(text.len())),
+        [b'/', b'*', ..] => (None, text.find("*/").map_or(text.len(), |end| end + 2)),
+        [b'"', ..] => (Some(Kind::QuotedName), quoted(text, false)),
+        [b'\'', ..] => (Some(Kind::Literal), quoted(text, false)),
+        [b'e' | b'E', b'\'', ..] => (Some(Kind::Literal), 1 + quoted(&text[1..], true)),
+        [b'u' | b'U', b'&', b'\'', ..] => (Some(Kind::Literal), 2 + quoted(&text[2..], false)),
+        [b'$', ..] => (Some(Kind::Literal), dollar_quoted(text).unwrap_or_else(word)),
+        [b'0'..=b'9', ..] => (Some(Kind::Literal), word()),
+        [b':', b':', ..] => (Some(Kind::Symbol), 2),
+        _ if first.is_whitespace() => (None, first.len_utf8()),
+        _ if is_word(first) => (Some(Kind::Word), word()),
+        _ => (Some(Kind::Symbol), first.len_utf8()),
+    }
+}
+
+fn is_word(c: char) -> bool {
+    c.is_alphanumeric() || c == '_' || c == '$'
+}
+
+/// The length of the quoted token at the start of a text. With `escapes`, a backslash escapes the next character.
+fn quoted(text: &str, escapes: bool) -> usize {
+    let bytes = text.as_bytes();
+    let quote = bytes[0];
+    let mut at = 1;
+    while at < bytes.len() {
+        match bytes[at] {
+            b'\\' if escapes => at += 2,
+            byte if byte != quote => at += 1,
+            _ if bytes.get(at + 1) == Some(&quote) => at += 2,
+            _ => return at + 1,
+        }
+    }
+    text.len()
+}
+
+/// The length of `$tag$…$tag$` at the start of a text, or `None` for a parameter such as `$1`.
+fn dollar_quoted(text: &str) -> Option<usize> {
+    let tag_end = 1 + text[1..].find(|c: char| !c.is_alphanumeric() && c != '_')?;
+    let body = text[tag_end..].strip_prefix('$')?;
+    let delimiter = &text[..=tag_end];
+    Some(2 * delimiter.len() + body.find(delimiter)?)
+}

@@ -1,0 +1,70 @@
+//! Keeps DataFusion from deriving a sort order for AND and OR.
+//!
+//! DataFusion assumes that both operators preserve the order of their operands. That is wrong if an operand is NULL:
+//! over ascending ids, `id > 2 OR NULL` is NULL first and true afterwards, although NULL sorts last.
+//!
+//! Invariant: wherever the physical planner could use the order of such an expression, it sees an opaque function.
+//! This runs after localization, so it does not change what is pushed to sites.
+
+use crate::expressions;
+use crate::pg::functions::plain;
+use datafusion::common::Result;
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
+
+/// Returns the plan with the order of AND and OR hidden, or `None` if the plan needs no change.
+///
+/// # Errors
+/// Those of rebuilding a plan.
+pub(super) fn hide_order(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
+    let mut found = false;
+    plan.apply_with_subqueries(|node| {
+        if uses_order(node) {
+            node.apply_expressions(|expr| {
+                expr.apply(|expr| {
+                    found |= is_connective(expr);
+                    Ok(if is_opaque(expr) { TreeNodeRecursion::Jump } else { TreeNodeRecursion::Continue })
+                })
+            })?;
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    if !found {
+        return Ok(None);
+    }
+    let hidden = plan.clone().transform_up_with_subqueries(|node| {
+        if uses_order(&node) { expressions::map(node, hide) } else { Ok(Transformed::no(node)) }
+    })?;
+    Ok(Some(hidden.data))
+}
+
+fn hide(expr: Expr) -> Result<Transformed<Expr>> {
+    let hidden = expr.transform_down(|expr| {
+        Ok(match expr {
+            expr if is_connective(&expr) => Transformed::new(plain(expr), true, TreeNodeRecursion::Jump),
+            expr if is_opaque(&expr) => Transformed::new(expr, false, TreeNodeRecursion::Jump),
+            expr => Transformed::no(expr),
+        })
+    })?;
+    Ok(Transformed::new(hidden.data, hidden.transformed, TreeNodeRecursion::Continue))
+}
+
+fn uses_order(node: &LogicalPlan) -> bool {
+    matches!(
+        node,
+        LogicalPlan::Projection(_) | LogicalPlan::Sort(_) | LogicalPlan::Aggregate(_) | LogicalPlan::Window(_)
+    )
+}
+
+fn is_connective(expr: &Expr) -> bool {
+    matches!(expr, Expr::BinaryExpr(BinaryExpr { op: Operator::And | Operator::Or, .. }))
+}
+
+/// True if the planner ignores the order of everything inside the expression.
+fn is_opaque(expr: &Expr) -> bool {
+    match expr {
+        Expr::Case(_) | Expr::GroupingSet(_) => true,
+        Expr::AggregateFunction(call) => call.params.order_by.is_empty(),
+        _ => false,
+    }
+}
