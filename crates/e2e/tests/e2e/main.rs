@@ -50,6 +50,7 @@ mod sites;
 mod slt;
 mod small_plans;
 mod splits;
+mod stale_state;
 mod tpch;
 mod unreplicated;
 mod verify;

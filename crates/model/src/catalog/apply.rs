@@ -23,6 +23,7 @@ mod materialized;
 mod names;
 mod privileges;
 mod remove;
+mod restart;
 mod roles;
 mod succession;
 #[cfg(test)]
@@ -31,6 +32,7 @@ mod topics;
 mod words;
 
 pub use names::choose as choose_name;
+pub use words::RESERVED_WORDS;
 
 use super::{Catalog, CatalogCommand, NamedObject, NewSequence, OptionChange, Sequence, Site, SiteEngine, View};
 use crate::{CatalogVersion, ColumnId, Error, ErrorKind, RelationId, Result, SiteId};
@@ -93,6 +95,7 @@ impl Catalog {
                 Ok(())
             }
             CatalogCommand::DropSequence { name } => self.drop_sequence(name),
+            CatalogCommand::RestartSequence { name } => self.restart_sequence(name),
             CatalogCommand::CreateBlobs => self.create_blobs(),
             CatalogCommand::CreateAnswers => self.create_answers(),
             CatalogCommand::CreateEndpoint { definition, depends_on, replace } => {
@@ -102,8 +105,8 @@ impl Catalog {
             CatalogCommand::CreateTopic { table, retention, broker } => {
                 self.create_topic(table, *retention, broker.as_deref())
             }
-            CatalogCommand::CreateMaterialized { table, query, depends_on, refresh, as_of } => {
-                self.create_materialized(table, query, depends_on, *refresh, *as_of)
+            CatalogCommand::CreateMaterialized { table, query, depends_on, refresh, as_of, settings } => {
+                self.create_materialized(table, query, depends_on, *refresh, *as_of, settings.clone())
             }
             CatalogCommand::Refresh { name, as_of } => self.refresh(name, *as_of),
             CatalogCommand::SetRefresh { name, refresh } => self.set_refresh(name, *refresh),

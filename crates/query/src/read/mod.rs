@@ -8,6 +8,7 @@
 
 mod access;
 mod advice;
+mod any_array;
 mod apply;
 mod asked_below;
 mod between;
@@ -15,6 +16,7 @@ mod by_fragment;
 mod catalog;
 mod complexity;
 mod conditions;
+mod connectives;
 mod correlation;
 mod dependencies;
 mod engine;
