@@ -107,7 +107,7 @@ fn batches_give_the_result_of_single_events() {
         Case { statements: "INSERT INTO t SELECT k, v FROM ev", ..KEYED },
         Case { statements: "INSERT INTO t SELECT k, v FROM ev ON CONFLICT DO NOTHING", ..KEYED },
         Case { statements: "INSERT INTO t SELECT k, v FROM ev ON CONFLICT (k) DO UPDATE SET v = excluded.v", ..KEYED },
-        // The sum of key 3 is negative only in between, and key 1 has a NULL.
+        // Summing a whole batch would hide the negative value of key 3 and the NULL of key 1.
         Case {
             t: "k int PRIMARY KEY, v bigint CHECK (v >= 0)",
             statements: "INSERT INTO t SELECT k, sum(v) FROM ev GROUP BY k \
@@ -122,6 +122,13 @@ fn batches_give_the_result_of_single_events() {
             rows: "INSERT INTO t VALUES (1, 100), (3, 300)",
             u: "id serial, v bigint",
             statements: "INSERT INTO u (v) SELECT t.v + e.v FROM ev e JOIN t USING (k)",
+            ..KEYED
+        },
+        Case { statements: "INSERT INTO u SELECT k::bigint, count(*) FROM ev GROUP BY k::bigint", ..KEYED },
+        // The planner refuses the batch form of this one, so it falls back to single events.
+        Case {
+            rows: "INSERT INTO t VALUES (1, 100), (3, 300)",
+            statements: "INSERT INTO u SELECT ev.k AS event_id, t.v FROM ev JOIN t ON t.k = ev.k",
             ..KEYED
         },
         // Keys 3 and 6 are referenced before they exist.

@@ -58,7 +58,7 @@ impl Batch<'_> {
         if events.is_empty() {
             return Ok(());
         }
-        let plan = self.session()?.batch_plan(self.catalog, self.consumer)?;
+        let mut plan = self.session()?.batch_plan(self.catalog, self.consumer)?;
         let per_transaction = match &plan {
             None => MAX_UNBATCHED_EVENTS,
             Some(plan) if plan.may_split() => MAX_SPLIT_EVENTS,
@@ -78,6 +78,14 @@ impl Batch<'_> {
                 (Err(error), [_, _, ..]) if is_about_events(&error) || is_too_much(&error) => {
                     let (first, second) = part.split_at(part.len() / 2);
                     parts.extend([second, first]);
+                    continue;
+                }
+                // The planner can refuse the batch form of a statement that it accepts as written.
+                (Err(error), [_, _, ..]) if plan.is_some() && is_planning_error(&error) => {
+                    tracing::debug!(consumer = self.consumer.definition.name, %error, "running once per event");
+                    plan = None;
+                    parts.push(part);
+                    parts = parts.into_iter().flat_map(unbatched_parts).collect();
                     continue;
                 }
                 (Err(error), _) => return Err(error),
@@ -139,6 +147,16 @@ impl Batch<'_> {
 fn is_about_events(error: &Error) -> bool {
     // Cardinality, data, integrity, limits.
     ["21", "22", "23", "54"].iter().any(|class| error.kind().sqlstate().starts_with(class))
+}
+
+/// Splits events into transactions that run once per event, the last first.
+fn unbatched_parts<E>(events: &[E]) -> Vec<&[E]> {
+    events.chunks(MAX_UNBATCHED_EVENTS).rev().collect()
+}
+
+/// True for unsupported features, invalid statements and internal errors.
+fn is_planning_error(error: &Error) -> bool {
+    ["0A", "42", "XX"].iter().any(|class| error.kind().sqlstate().starts_with(class))
 }
 
 /// Whether it would succeed for fewer events.

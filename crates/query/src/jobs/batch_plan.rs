@@ -180,7 +180,8 @@ impl<'c> Analyzer<'c> {
         if !joined.is_empty() && (distinct.is_some() || order_by.is_some()) {
             return None;
         }
-        let event_id = Expr::CompoundIdentifier(vec![alias, Ident::new(EVENT_ID)]);
+        // Not the bare column: it is the topic's key, so the rewriter would add the topic's other columns to GROUP BY.
+        let event_id = parse::parse_expression(&format!("CAST({alias}.{EVENT_ID} AS TEXT) || ''")).ok()?;
         let GroupByExpr::Expressions(keys, modifiers) = &mut select.group_by else { return None };
         let is_grouped = is_aggregated || !keys.is_empty();
         // Grouping sets, and aggregates without GROUP BY, yield a row even for an event that is filtered out.

@@ -119,7 +119,7 @@ impl SqlSession {
             return Ok(());
         }
         let is_same = current.consumers.get(&consumer.id).is_some_and(|now| now.definition == consumer.definition);
-        if is_same && self.batch_plan(&current, consumer)?.as_ref() == plan {
+        if is_same && (plan.is_none() || self.batch_plan(&current, consumer)?.as_ref() == plan) {
             return Ok(());
         }
         let message =
