@@ -187,11 +187,13 @@ pub(super) fn functions() -> Vec<Scalar> {
         .returning(|types| Ok(types.first().cloned().unwrap_or(SqlType::Text))),
         // A literal array of values such as the first argument.
         Scalar::new("atoll_array_like", 2..=2, SqlType::Text, |call, args| match call.result {
-            SqlType::Array(item) => atoll_model::text::parse_array(item, text(&args[1]), call.zone()).map(Value::Array),
+            SqlType::Array(item) => exact_array(call, item, text(&args[1])),
             _ => Err(Error::internal("an array type expected")),
         })
         .with_nulls()
-        .returning(|types| Ok(SqlType::Array(Box::new(types.first().cloned().unwrap_or(SqlType::Text))))),
+        .returning(|types| {
+            Ok(SqlType::Array(Box::new(types.first().map_or(SqlType::Text, SqlType::without_second_digits))))
+        }),
         Scalar::new("to_number", 2..=2, SqlType::Numeric(None), |_, args| {
             let Some(plain) = super::to_number::read(text(&args[0]), text(&args[1]))? else { return Ok(Value::Null) };
             let (unscaled, scale) = atoll_model::text::parse_numeric(&plain, None)?;
@@ -364,6 +366,26 @@ fn substring_type(types: &[SqlType]) -> Result<SqlType> {
             .hint("No function matches the given name and argument types. You might need to add explicit type casts."))
         }
     }
+}
+
+/// Parses the array literal of an ANY or ALL. Fails if a number would be rounded, which could change the result.
+fn exact_array(call: &Call<'_>, item: &SqlType, literal: &str) -> Result<Value> {
+    use atoll_model::text::{parse_array, rescale};
+    let items = parse_array(item, literal, call.zone())?;
+    if let SqlType::Numeric(Some((precision, scale))) = item {
+        // The type with the same integer digits, and as many fractional digits as fit.
+        let finest = scale.saturating_add_unsigned(38u8.saturating_sub(*precision)).min(38);
+        let exact = parse_array(&SqlType::Numeric(Some((38, finest))), literal, call.zone())?;
+        let is_rounded = items.iter().zip(&exact).any(|pair| match pair {
+            (Value::Numeric(item, from), Value::Numeric(exact, to)) => rescale(*item, *from, *to) != Some(*exact),
+            _ => false,
+        });
+        if is_rounded {
+            return Err(Error::unsupported(format!("array literal has more fractional digits than type {item}"))
+                .hint("Use an IN list, or cast the other operand to a type with more digits."));
+        }
+    }
+    Ok(Value::Array(items))
 }
 
 fn substring(_: &Call<'_>, args: &[Value]) -> Result<Value> {
