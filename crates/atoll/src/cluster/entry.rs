@@ -13,7 +13,7 @@ use atoll_ports::site::Site;
 
 use crate::config::ServeConfig;
 
-/// How long a founder listens for members of an earlier cluster. They call a missing member five times a second.
+/// How long a founder listens for members of an earlier cluster. They call each other several times a second.
 const FOUNDER_DELAY: Duration = Duration::from_secs(1);
 
 /// What a node needs to enter a cluster.

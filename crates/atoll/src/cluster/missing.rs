@@ -34,18 +34,24 @@ impl Terms {
         let (there, missing): (Vec<NodeId>, Vec<NodeId>) =
             voters.partition(|node| *node == self.me || self.members.is_alive(*node));
         let all = there.len() + missing.len();
-        (there.len() <= all / 2).then(|| too_few(&missing, all))
+        let (stale, _) = self.marks.missing_voters();
+        let (stale, silent) = missing.into_iter().partition(|node| stale.contains(node));
+        (there.len() <= all / 2).then(|| no_majority(stale, silent, all))
     }
 }
 
 /// Why a node cannot yet tell whether it may use its store, or cannot rejoin with a stale one.
 pub(super) fn without_verdict(me: NodeId, marks: &Marks) -> Error {
     let (mut stale, silent) = marks.missing_voters();
-    let all = marks.roster().voters.len();
     if marks.is_stale() {
         stale.push(me);
         stale.sort_unstable();
     }
+    no_majority(stale, silent, marks.roster().voters.len())
+}
+
+/// Explains that too few of `all` voters are left without those whose stores are `stale` and those that are `silent`.
+fn no_majority(stale: Vec<NodeId>, silent: Vec<NodeId>, all: usize) -> Error {
     if stale.is_empty() {
         return too_few(&silent, all);
     }

@@ -2,6 +2,7 @@
 //!
 //! ```` ```sql ```` blocks run in order on a new server and must succeed; a ```` ```text ```` block right behind one holds the rows
 //! of its last statement, values separated by ` | `. A table's line `` | `statement` | SQLSTATE | `` must fail with that code.
+//! Examples that name an external service are marked ```` ```postgresql ```` and are not run.
 
 use atoll_e2e::server::{Atoll, Server as _};
 use atoll_e2e::wire::Client;
@@ -65,6 +66,7 @@ fn check(name: &str) -> usize {
     let parts = parts(&text);
     for (line, part) in &parts {
         match part {
+            Part::Sql(sql) if sql.contains("://") => wrong.push(format!("{name}:{line}: names an external service")),
             Part::Sql(sql) => match run(&mut client, sql) {
                 Ok(found) => rows = found,
                 Err(error) => wrong.push(format!("{name}:{line}: {error}")),

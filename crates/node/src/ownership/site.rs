@@ -116,6 +116,10 @@ impl Site for GuardedSite {
         self.site.check_member().await
     }
 
+    async fn statement_limit(&self) -> Result<Option<usize>> {
+        self.site.statement_limit().await
+    }
+
     async fn check_member_table(&self, at: &Replica) -> Result<()> {
         self.site.check_member_table(at).await
     }

@@ -192,6 +192,7 @@ impl Txn {
             .filter_map(|(table, id)| Some((table.clone(), table.fragments.iter().position(|f| f.id == id)?)))
             .collect();
         for (table, at) in &read {
+            table.check_not_lost(&table.fragments[*at])?;
             self.note(&FragmentRef { table: table.clone(), at: *at });
             self.node.splits.meters.count_scan(table, *at, None);
         }

@@ -163,7 +163,6 @@ impl Txn {
     pub(super) fn check_serves(&self, table: &Arc<Table>, at: usize, site: SiteId) -> Result<()> {
         self.node.check_term()?;
         self.check_whole(table, at, site)?;
-        table.fragments.get(at).map_or(Ok(()), |fragment| table.check_not_lost(fragment))?;
         if self.is_in_force(table) {
             return Ok(());
         }

@@ -33,8 +33,8 @@ pub const MARK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a comparison with a peer entitles it to send requests.
 const COMPARISON_TTL: Duration = Duration::from_secs(6);
 
-/// How soon a peer that did not respond is called again.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The pause between two rounds of calls.
+const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -314,17 +314,21 @@ impl Marks {
     }
 
     async fn compare_all(&self, flush: bool, within: Duration) {
-        self.compare_with(|_| true, flush, within).await;
+        self.compare_since(Instant::now(), flush, within).await;
     }
 
-    async fn compare_with(&self, is_due: impl Fn(Option<Instant>) -> bool, flush: bool, within: Duration) {
+    /// Calls the peers that have not been in contact after `since`.
+    async fn compare_since(&self, since: Instant, flush: bool, within: Duration) {
         let targets: Vec<(Option<NodeId>, String)> = self.with_state(|state| {
-            let peers = state.peers();
+            let mut peers: Vec<_> = state.peers().into_iter().collect();
             let needs_seeds = !state.is_running && state.cluster.is_some();
-            let seeds = self.seeds.iter().filter(|seed| needs_seeds && !peers.values().any(|known| known == *seed));
+            let seeds = self.seeds.iter().filter(|seed| needs_seeds && peers.iter().all(|(_, known)| known != *seed));
             let seeds: Vec<_> = seeds.map(|seed| (None, seed.clone())).collect();
-            let due = peers.into_iter().filter(|(peer, _)| is_due(state.compared.get(peer).copied()));
-            due.map(|(peer, address)| (Some(peer), address)).chain(seeds).collect()
+            let last_contact = |(peer, _): &(NodeId, String)| state.compared.get(peer).copied();
+            peers.sort_by_key(last_contact);
+            // One more than are due, so that a founder with an empty store hears from its cluster within a moment.
+            peers.truncate(peers.partition_point(|peer| last_contact(peer) <= Some(since)) + 1);
+            peers.into_iter().map(|(peer, address)| (Some(peer), address)).chain(seeds).collect()
         });
         join_all(targets.iter().map(|(peer, address)| self.compare(*peer, address, flush, within))).await;
         self.with_state(State::decide);
@@ -352,13 +356,13 @@ impl Marks {
 async fn run(marks: Weak<Marks>) {
     let mut advanced = Instant::now();
     loop {
-        sleep(RETRY_DELAY).await;
+        sleep(ROUND_INTERVAL).await;
         let Some(marks) = marks.upgrade() else { return };
         if advanced.elapsed() >= MARK_INTERVAL {
             marks.advance().await;
             advanced = Instant::now();
         }
-        marks.compare_with(|last| last.is_none_or(|last| last < advanced), false, RPC_TIMEOUT).await;
+        marks.compare_since(advanced, false, RPC_TIMEOUT).await;
     }
 }
 

@@ -162,7 +162,9 @@ impl State {
         }
         self.is_dirty |= self.record.table != before;
         self.compared.insert(report.from, Instant::now());
-        if report.is_witness {
+        // The sender may not know yet that its store is stale.
+        let is_behind = report.histories.get(&report.from) != self.record.table.histories().get(&report.from);
+        if report.is_witness && !is_behind {
             self.witnesses.insert(report.from);
             self.reported = report.roster;
         } else {

@@ -28,7 +28,7 @@ const TABLES: [(&str, &str); 4] = [
 
 const NOT_SERVING: &str = "SELECT (SELECT count(*) FROM atoll.replicas WHERE state <> 'serving')
     + (SELECT count(*) FROM atoll.group_members WHERE role NOT IN ('leader', 'follower'))
-    + (SELECT count(*) FROM atoll.leaderless_copies WHERE role <> 'serving')";
+    + (SELECT count(*) FROM atoll.leaderless_copies WHERE role <> 'natural' OR NOT reachable)";
 
 /// What the clients have seen. It outlives every node.
 #[derive(Default)]

@@ -188,7 +188,8 @@ fn keys_keep_unusual_prefixes() -> TestResult {
             assert!(began.elapsed() < Duration::from_secs(30), "{orphan} was not deleted");
             std::thread::sleep(Duration::from_millis(20));
         }
-        let keys: Vec<String> = mock.state().objects.keys().cloned().collect();
+        let is_announcement = |key: &String| key.starts_with(&format!("{prefix}/server-"));
+        let keys: Vec<String> = mock.state().objects.keys().filter(|key| !is_announcement(key)).cloned().collect();
         assert_eq!(keys, [foreign, used]);
     }
     Ok(())

@@ -157,11 +157,12 @@ const ASKING: [&str; 30] = [
 ];
 
 /// System views whose rows are the session's.
-const OF_SESSION: [&str; 16] = [
+const OF_SESSION: [&str; 17] = [
     "pg_settings",
     "pg_prepared_statements",
     "pg_cursors",
     "pg_stat_activity",
+    "pg_class",
     "pg_stat_statements",
     "statements",
     "cache",

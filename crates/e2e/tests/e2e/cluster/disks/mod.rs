@@ -162,6 +162,9 @@ fn a_fragment_without_a_good_replica_fails_until_the_loss_is_accepted() -> TestR
     let lost = "SELECT table_name FROM atoll.replicas WHERE state = 'lost' ORDER BY 1";
     assert_eq!(rows(&mut client, lost), ["pair", "single"]);
     assert!(cluster.node(1).get("/metrics")?.1.contains("atoll_table_lost_fragments{table=\"single\"} 1"));
+    becomes(&mut client, "SELECT count(*) FROM atoll.site_states WHERE state = 'down'", &["0"]);
+    let mut coordinator = connect(cluster.node(cluster.coordinator()?));
+    becomes(&mut coordinator, "SELECT count(*) FROM atoll.site_states WHERE state = 'down'", &["0"]);
     run(&mut client, "ACCEPT DATA LOSS ON SITE node3");
     assert_eq!(client.notices().len(), 2, "{:?}", client.notices());
     assert_eq!(rows(&mut client, "SELECT count(*) FROM single"), ["10"], "the restored rows");
