@@ -193,7 +193,7 @@ kinds! {
     ActiveTransaction = "25001", "active_sql_transaction";
     /// A write in a read-only transaction.
     ReadOnlyTransaction = "25006", "read_only_sql_transaction";
-    /// A site cannot be reached.
+    /// A site cannot be reached, or its replicas cannot be used now.
     SiteUnavailable = "08006", "site_unavailable";
     /// A malformed message on the wire.
     ProtocolViolation = "08P01", "protocol_violation";
@@ -211,7 +211,7 @@ kinds! {
     ConfigurationFile = "F0000", "config_file_error";
     /// Reading or writing files failed.
     Io = "58030", "io_error";
-    /// A file whose content is not what was written.
+    /// Stored data is damaged or lost.
     DataCorrupted = "XX001", "data_corrupted";
     /// A defect of Atoll.
     Internal = "XX000", "internal_error";

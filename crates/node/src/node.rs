@@ -191,8 +191,8 @@ impl Node {
         }
         splits::start(&node);
         tokio::spawn(island::keep_share(node.this.clone()));
-        if is_relocated {
-            node.sites.ownership.await_takeover().await;
+        if node.term.is_none() {
+            node.sites.ownership.await_takeover(is_relocated).await;
         }
         entered.stays();
         Ok(node)

@@ -123,6 +123,11 @@ impl MarkTable {
         Some(self.known.get(&self.me)?.runs.last()?.number)
     }
 
+    /// The newest known generation of this node's store.
+    pub fn generation(&self) -> u64 {
+        self.known.get(&self.me).map_or(0, |known| known.generation)
+    }
+
     /// Adds what a peer knows. `is_in_use` says that this node has already acted on its store.
     ///
     /// # Errors
@@ -162,9 +167,16 @@ impl MarkTable {
     /// Records that the node has joined, at this index of the cluster's log. The index keeps generations apart even
     /// if no running node remembers the previous one.
     pub fn joined(&mut self, index: u64) {
-        let previous = self.known.get(&self.me).map_or(0, |known| known.generation);
         self.phase = Phase::Rebuilding;
-        self.own = History { generation: index.max(previous + 1), runs: vec![] };
+        self.own = History { generation: index.max(self.generation() + 1), runs: vec![] };
+    }
+
+    /// Makes a joining store stale if the generation has grown beyond `stored`, the one that it knew at its start. It
+    /// is then a copy that was taken during a join which has long been completed.
+    pub fn abandon_join_if_superseded(&mut self, stored: u64) {
+        if self.phase == Phase::Joining && self.generation() > stored {
+            self.phase = Phase::Trusted;
+        }
     }
 
     /// Records that the catalog relies on no stale replica in this store.
@@ -262,6 +274,21 @@ mod tests {
         b.merge(blank.histories(), true)?;
         assert_eq!((blank.is_stale(), b.histories()[&A].generation), (false, 5));
         assert_eq!(a.merge(b.histories(), true), Err(Conflict(A)), "the replaced store must stop");
+        Ok(())
+    }
+
+    #[test]
+    fn a_copy_that_was_taken_during_a_join_is_stale() -> Result<(), Conflict> {
+        let mut a = MarkTable::new(A);
+        a.begin_joining();
+        let mut copy = a.clone();
+        copy.abandon_join_if_superseded(0);
+        assert_eq!(copy.phase(), Phase::Joining);
+        a.joined(5);
+        a.begin_run(3, 1);
+        copy.merge(a.histories(), false)?;
+        copy.abandon_join_if_superseded(0);
+        assert!(copy.is_stale());
         Ok(())
     }
 

@@ -3,18 +3,14 @@
 //! Invariant: a node founds a cluster only after it has listened for a cluster that it already belongs to.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use atoll_model::{ClusterId, NodeId, Result};
 use atoll_node::membership;
 use atoll_peers::consensus::Consensus;
-use atoll_peers::marks::{FormerCluster, Marks, Phase};
+use atoll_peers::marks::{FormerCluster, LISTEN_TIME, Marks, Phase};
 use atoll_ports::site::Site;
 
 use crate::config::ServeConfig;
-
-/// How long a founder listens for members of an earlier cluster. They call each other several times a second.
-const FOUNDER_DELAY: Duration = Duration::from_secs(1);
 
 /// What a node needs to enter a cluster.
 pub(super) struct Entry<'a> {
@@ -37,7 +33,7 @@ impl Entry<'_> {
         }
         let would_found = !has_peers && self.config.join.is_empty() && !self.config.spare;
         let former = match self.marks.rejoins() {
-            None if would_found => tokio::time::timeout(FOUNDER_DELAY, self.marks.wait_for_caller()).await.ok(),
+            None if would_found => tokio::time::timeout(LISTEN_TIME, self.marks.wait_for_caller()).await.ok(),
             interrupted => interrupted,
         };
         let Some(former) = former else { return Ok(()) };

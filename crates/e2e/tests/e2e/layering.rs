@@ -51,9 +51,11 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("openraft", &["atoll-peers", "atoll"]),
     ("tonic", &["atoll-adapters", "atoll"]),
     ("axum", &["atoll-front", "atoll"]),
-    ("hyper", &["atoll-adapters", "atoll-front", "atoll"]),
+    // DataFusion depends on object_store, whose S3 client brings these three into its build.
+    ("hyper", &["atoll-adapters", "atoll-front", "atoll-query", "atoll"]),
+    ("rustls", &["atoll-adapters", "atoll-front", "atoll-query", "atoll"]),
+    ("reqwest", &["atoll-adapters", "atoll-query", "atoll"]),
     ("utoipa", &["atoll-front", "atoll"]),
-    ("rustls", &["atoll-adapters", "atoll-front", "atoll"]),
     ("metrics-exporter-prometheus", &["atoll-front", "atoll"]),
     ("deadpool", &["atoll-adapters", "atoll"]),
     ("rdkafka", &["atoll-adapters", "atoll"]),

@@ -131,6 +131,24 @@ fn a_moved_directory_takes_its_site_over() {
 }
 
 #[test]
+fn a_restored_directory_rebuilds_its_replicas_from_the_newer_site() {
+    let server = PostgreSql::start();
+    let (mut atoll, _) = start("postgres", &server.url());
+    atoll.terminate().expect("an orderly stop");
+    let backup = copy_of(&atoll);
+    run(&mut restart(&mut atoll), "DELETE FROM pair WHERE id > 5");
+    atoll.terminate().expect("an orderly stop");
+    copy_directory(&backup.data(), &atoll.data());
+
+    let mut client = restart(&mut atoll);
+    for _ in 0..4 {
+        assert_eq!(rows(&mut client, "SELECT count(*) FROM pair"), ["5"]);
+    }
+    becomes(&mut client, REPLICAS_NOT_SERVING, &["0"]);
+    assert_eq!(rows(&mut client, "VERIFY TABLE pair").len(), 1);
+}
+
+#[test]
 fn a_restored_directory_leaves_newer_transactions_to_the_administrator() {
     let server = PostgreSql::start();
     let (mut original, mut client) = start("postgres", &server.url());

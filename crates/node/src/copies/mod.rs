@@ -27,7 +27,7 @@ pub(crate) use compare::{Image, Key, change, images, same};
 pub(crate) use course::Pace;
 pub(crate) use orders::{cancel_move, held_up, move_fragment, moves};
 pub(crate) use recreate::create_missing_tables;
-pub(crate) use repair::{repair, report_lost_site};
+pub(crate) use repair::{rebuild_embedded_replicas, repair, report_lost_site};
 
 use crate::node::Node;
 use atoll_model::{Error, FragmentId, SiteId};

@@ -39,7 +39,13 @@ pub(crate) async fn create_missing_tables(definitions: &Definitions, site: &dyn 
             let failure = run_of(&*branch, &replica, None, 1).await.err();
             branch.rollback();
             match failure {
-                Some(error) if is_missing_table(&error) => create(site, &replica).await?,
+                Some(error) if is_missing_table(&error) => match create(site, &replica).await {
+                    // Statements on this table keep failing, but the other replicas at the site can be rebuilt.
+                    Err(error) if !super::passes(&error) => {
+                        tracing::error!(table = table.name, site = %id, %error, "could not recreate a table");
+                    }
+                    created => created?,
+                },
                 Some(error) if super::passes(&error) => return Err(error),
                 // A table with an older definition is replaced when its replica is rebuilt.
                 _ => {}

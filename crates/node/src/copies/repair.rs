@@ -7,7 +7,7 @@ use crate::node::Node;
 use crate::term::Question;
 use crate::transaction::columns_of;
 use crate::{groups, leaderless};
-use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, SiteId, Table};
+use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, SiteEngine, SiteId, Table};
 use atoll_ports::cluster::Cluster as _;
 use atoll_ports::repair::{LossScope, Repair};
 use atoll_ports::site::{BranchOptions, Replica};
@@ -30,6 +30,21 @@ pub(crate) async fn report_lost_site(node: &Arc<Node>, site: SiteId) -> Result<(
     } else {
         let hint = "atoll.replicas lists them. ACCEPT DATA LOSS puts them back into service.";
         tracing::error!(site = name, fragments = lost, hint, "a site has lost the only good replica of fragments");
+    }
+    Ok(())
+}
+
+/// Rebuilds the embedded replicas of fragments that also serve on `newer`, a database site that has outlived a restore
+/// of the data directory.
+pub(crate) async fn rebuild_embedded_replicas(node: &Arc<Node>, newer: SiteId) -> Result<()> {
+    let catalog = node.catalog();
+    let is_embedded = |site: &&SiteId| catalog.sites.get(site).is_some_and(|site| site.engine == SiteEngine::Embedded);
+    for table in catalog.tables.values().filter(|table| catalog.root_of(table).id == table.id) {
+        for (at, fragment) in table.fragments.iter().enumerate().filter(|(_, f)| f.replicas.contains(&newer)) {
+            for site in fragment.replicas.iter().filter(is_embedded) {
+                rebuild(node, table, at, *site, false).await?;
+            }
+        }
     }
     Ok(())
 }

@@ -83,8 +83,10 @@ async fn choose_survivor(
     let intact = answered.iter().filter(|(id, found)| {
         found.log.standing == Standing::Voter && !found.is_marked_stale && !detector.is_stale(*id, &found.log)
     });
-    let can_open = roster.conflict.is_none() && intact.count() >= roster.rule.seal_quorum();
-    if can_open || answered.len() < roster.rule.commit_quorum() {
+    // Members that are merely down have lost nothing, and may have the latest commits.
+    let intact = intact.count();
+    let has_lost_nothing = intact >= roster.rule.seal_quorum() || intact == answered.len();
+    if (roster.conflict.is_none() && has_lost_nothing) || answered.len() < roster.rule.commit_quorum() {
         return None;
     }
     for (id, found) in &answered {

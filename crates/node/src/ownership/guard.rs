@@ -47,6 +47,8 @@ pub(super) enum Status {
     Unresolved(Error),
     /// The site was emptied or restored, and the catalog does not say so yet.
     Lost,
+    /// The site is newer than the data directory, whose replicas are not marked stale yet.
+    Newer,
     /// Another server uses the site.
     Refused,
 }
@@ -58,10 +60,14 @@ pub(super) enum Purpose {
     Inspect,
     /// Verify the mark, and write it only if this run does not hold the site yet.
     Verify,
+    /// As `Verify`, but fail if the mark cannot be read. For callers that overwrite or delete rows.
+    Confirm,
     /// Write the next mark.
     Renew,
     /// Mark the site again: its loss is now recorded in the catalog.
     AcceptLoss,
+    /// Take a newer site over: the replicas in the data directory are now marked stale.
+    TakeOver,
     /// Write the final mark of this run.
     Release,
 }
@@ -158,8 +164,10 @@ impl Guard {
         loop {
             return match self.check(site, purpose).await {
                 Status::Open => Ok(()),
-                Status::Pending if self.is_retired() => Err(unavailable(format!("site \"{name}\" is being closed"))),
-                Status::Pending => {
+                Status::Pending | Status::Newer if self.is_retired() => {
+                    Err(unavailable(format!("site \"{name}\" is being closed")))
+                }
+                Status::Pending | Status::Newer => {
                     tokio::time::sleep(RETRY_INTERVAL).await;
                     continue;
                 }
@@ -188,6 +196,7 @@ impl Guard {
         let outcome = tokio::time::timeout(CHECK_TIMEOUT, self.examine(&mut state, site, purpose)).await;
         let status = match outcome.unwrap_or_else(|_| Err(self.unconfirmed("the check timed out"))) {
             Ok(status) => status,
+            Err(error) if purpose == Purpose::Confirm => return Status::Failed(error),
             // A full disk or a full connection pool says nothing about who owns the site.
             Err(_) if matches!(before, Status::Open) => Status::Open,
             Err(error) => Status::Failed(error),
@@ -197,7 +206,7 @@ impl Guard {
             self.checked_needs_mark.store(needs_mark, Ordering::Relaxed);
         }
         self.log_change(&before, &status);
-        if matches!((&before, &status), (Status::Open, Status::Lost)) {
+        if matches!((&before, &status), (Status::Open, Status::Lost) | (Status::Pending, Status::Newer)) {
             self.wake.notify_one();
         }
         *self.status.lock() = status.clone();
@@ -266,8 +275,8 @@ impl Guard {
                 let is_needed = found.is_some() || self.needs_mark.load(Ordering::Relaxed);
                 let is_due = match purpose {
                     Purpose::Inspect => false,
-                    Purpose::Verify => !state.holds,
-                    Purpose::Renew | Purpose::AcceptLoss => true,
+                    Purpose::Verify | Purpose::Confirm => !state.holds,
+                    Purpose::Renew | Purpose::AcceptLoss | Purpose::TakeOver => true,
                     Purpose::Release => state.holds,
                 };
                 if !is_needed || !is_due || state.denied_at.is_some_and(|at| at.elapsed() < DENIED_PAUSE) {
@@ -282,10 +291,10 @@ impl Guard {
                 if let Some(error) = self.unresolved(site).await? {
                     return Ok(Some(Status::Unresolved(error)));
                 }
-                tracing::warn!(
-                    site = name,
-                    "the data directory is older than the site; taking the site over. Run VERIFY to compare replicas"
-                );
+                if purpose != Purpose::TakeOver && self.has_replicas.load(Ordering::Relaxed) {
+                    return Ok(Some(Status::Newer));
+                }
+                tracing::warn!(site = name, "the data directory is older than the site; taking the site over");
             }
         }
         let next = record.next(found, holder, directory, purpose == Purpose::Release);

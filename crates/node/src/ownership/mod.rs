@@ -179,15 +179,17 @@ impl Ownership {
     /// Checks now that a site has not lost data and belongs to this server.
     pub(crate) async fn verify(&self, site: SiteId) -> Result<()> {
         let Some(guard) = self.guard(site) else { return Ok(()) };
-        guard.verify(&*guard.probe, Purpose::Verify).await
+        guard.verify(&*guard.probe, Purpose::Confirm).await
     }
 
-    /// Waits, for a limited time, until each site is taken over, refused or found to be down.
-    pub(crate) async fn await_takeover(&self) {
+    /// Waits, for a limited time, until each site is taken over, refused or found to be down. Only a relocated
+    /// directory has to outwait a previous owner.
+    pub(crate) async fn await_takeover(&self, is_relocated: bool) {
         let guards = self.all();
         let checks = join_all(guards.iter().map(|guard| guard.admit(&*guard.probe)));
         // The guards log what they find, and go on in the background.
-        let _ = tokio::time::timeout(TAKEOVER_DELAY + RENEWAL_INTERVAL, checks).await;
+        let limit = RENEWAL_INTERVAL + if is_relocated { TAKEOVER_DELAY } else { Duration::ZERO };
+        let _ = tokio::time::timeout(limit, checks).await;
     }
 
     /// Writes the final marks, so that the directory can start elsewhere without a delay.
@@ -236,12 +238,16 @@ async fn monitor(node: Weak<Node>, guard: Arc<Guard>) {
         let pause = match guard.check(&*guard.probe, Purpose::Renew).await {
             Status::Refused => return,
             Status::Open => RENEWAL_INTERVAL,
-            Status::Lost => {
+            status @ (Status::Lost | Status::Newer) => {
                 let Some(node) = node.upgrade() else { return };
-                if let Err(error) = record_loss(&node, &guard).await
+                let recorded = match status {
+                    Status::Lost => record_loss(&node, &guard).await,
+                    _ => take_over(&node, &guard).await,
+                };
+                if let Err(error) = recorded
                     && !std::mem::replace(&mut has_warned, true)
                 {
-                    tracing::warn!(site = guard.definition.name, %error, "could not record the site's loss; retrying");
+                    tracing::warn!(site = guard.definition.name, %error, "could not mark outdated replicas; retrying");
                 }
                 RETRY_INTERVAL
             }
@@ -258,5 +264,12 @@ async fn record_loss(node: &Arc<Node>, guard: &Guard) -> Result<()> {
     let definitions = node.definitions.load_full();
     copies::create_missing_tables(&definitions, &*guard.probe).await?;
     guard.check(&*guard.probe, Purpose::AcceptLoss).await;
+    Ok(())
+}
+
+/// Rebuilds the embedded replicas that a restored directory shares with a newer site, and then opens the site.
+async fn take_over(node: &Arc<Node>, guard: &Guard) -> Result<()> {
+    copies::rebuild_embedded_replicas(node, guard.definition.id).await?;
+    guard.check(&*guard.probe, Purpose::TakeOver).await;
     Ok(())
 }

@@ -67,7 +67,7 @@ impl Site for GuardedSite {
     }
 
     async fn purge(&self, fragment: FragmentId) -> Result<()> {
-        self.guard.verify(&*self.site, Purpose::Verify).await?;
+        self.guard.verify(&*self.site, Purpose::Confirm).await?;
         self.site.purge(fragment).await
     }
 
@@ -125,7 +125,10 @@ impl Site for GuardedSite {
     }
 
     async fn refuse(&self, lost: Lost) -> Result<()> {
-        self.guard.verify(&*self.site, Purpose::Inspect).await?;
+        // Fencing has little time, and must not fail once this server is known to own the site.
+        if matches!(self.guard.status(), Status::Pending | Status::Failed(_) | Status::Refused) {
+            self.guard.verify(&*self.site, Purpose::Inspect).await?;
+        }
         self.site.refuse(lost).await
     }
 }

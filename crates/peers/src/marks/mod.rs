@@ -30,6 +30,9 @@ use tokio::time::{Instant, sleep, timeout};
 /// How often the mark advances. A rollback by less than this can go unnoticed.
 pub const MARK_INTERVAL: Duration = Duration::from_secs(2);
 
+/// How long a node that knows no peers listens for a cluster that counts it as a member.
+pub const LISTEN_TIME: Duration = Duration::from_secs(1);
+
 /// How long a comparison with a peer entitles it to send requests.
 const COMPARISON_TTL: Duration = Duration::from_secs(6);
 
@@ -90,7 +93,14 @@ impl Marks {
 
     /// Compares marks with all peers once, and then keeps doing so in the background until it is dropped.
     pub async fn start(self: &Arc<Self>) {
+        let (is_alone, generation) = self
+            .with_state(|state| (state.cluster.is_some() && state.peers().is_empty(), state.record.table.generation()));
+        if is_alone {
+            // The store may be a copy from before the other nodes joined.
+            sleep(LISTEN_TIME).await;
+        }
         self.compare_all(false, RPC_TIMEOUT).await;
+        self.with_state(|state| state.record.table.abandon_join_if_superseded(generation));
         tokio::spawn(run(Arc::downgrade(self)));
     }
 
@@ -232,7 +242,7 @@ impl Marks {
         self.compare_all(true, SHORT_TIMEOUT).await;
     }
 
-    /// Checks that a peer may send requests. After a network partition, this compares marks before the first request
+    /// Checks that a member may send requests. After a network partition, this compares marks before the first request
     /// is served, so that two sides with different pasts cannot overwrite each other.
     ///
     /// # Errors
@@ -254,12 +264,12 @@ impl Marks {
     }
 
     fn is_admitted(&self, peer: NodeId) -> Result<bool> {
-        let has_marks = {
+        let is_member_with_marks = {
             let state = self.state.lock();
             state.conflict.clone().map_or(Ok(()), Err)?;
-            state.record.table.histories().contains_key(&peer)
+            state.roster.addresses.contains_key(&peer) && state.record.table.histories().contains_key(&peer)
         };
-        Ok(!has_marks || self.is_in_contact(peer))
+        Ok(!is_member_with_marks || self.is_in_contact(peer))
     }
 
     async fn wait_for<T>(&self, look: impl Fn(&State) -> Option<T>) -> T {
@@ -321,7 +331,7 @@ impl Marks {
     async fn compare_since(&self, since: Instant, flush: bool, within: Duration) {
         let targets: Vec<(Option<NodeId>, String)> = self.with_state(|state| {
             let mut peers: Vec<_> = state.peers().into_iter().collect();
-            let needs_seeds = !state.is_running && state.cluster.is_some();
+            let needs_seeds = !state.is_running;
             let seeds = self.seeds.iter().filter(|seed| needs_seeds && peers.iter().all(|(_, known)| known != *seed));
             let seeds: Vec<_> = seeds.map(|seed| (None, seed.clone())).collect();
             let last_contact = |(peer, _): &(NodeId, String)| state.compared.get(peer).copied();

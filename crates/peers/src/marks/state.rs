@@ -128,14 +128,19 @@ impl State {
             cluster: self.cluster,
             roster: self.roster.clone(),
             histories: table.histories().clone(),
-            is_witness: self.roster.voters.contains(&self.me()) && !table.is_stale(),
+            is_witness: !self.roster.addresses.is_empty() && !table.is_stale(),
             flush,
         }
     }
 
     /// Takes a peer's report into account.
     pub(super) fn receive(&mut self, report: Report) {
-        let Some(theirs) = report.cluster else { return };
+        let Some(theirs) = report.cluster else {
+            // An empty store has no past that could conflict, and its node must be able to join.
+            self.witnesses.remove(&report.from);
+            self.compared.insert(report.from, Instant::now());
+            return;
+        };
         if self.cluster == Some(theirs) {
             return self.compare(report);
         }

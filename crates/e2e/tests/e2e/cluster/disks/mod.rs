@@ -99,6 +99,68 @@ fn replaced_disks_are_rebuilt_one_after_the_other() -> TestResult {
 }
 
 #[test]
+fn empty_nodes_rejoin_after_a_long_absence() -> TestResult {
+    let mut cluster = Cluster::start(3);
+    cluster.add()?;
+    let mut client = connect(cluster.node(1));
+    create(&mut client, "t", "replicas = 2, replication = 'all'");
+    insert(&mut client, "t", 1, 100);
+    // Node 3 was started with --join and node 4 with --spare. The pause outlasts the last comparison of marks.
+    for id in [3, 4] {
+        cluster.kill(id);
+        cluster.replace_disk(id, None)?;
+        std::thread::sleep(std::time::Duration::from_secs(7));
+        cluster.restart(id)?;
+        wait_until_whole(&cluster)?;
+    }
+    let mut client = connect(cluster.node(1));
+    run(&mut client, "REMOVE NODE 4");
+    cluster.kill(4);
+    cluster.replace_disk(4, None)?;
+    cluster.launch(4)?;
+    cluster.says(4, &["waiting for a cluster"])?;
+    run(&mut client, &format!("ADD NODE '{}'", cluster.node(4).peers_address()));
+    assert_eq!(rows(&mut connect(cluster.node(4)), "SELECT count(*) FROM t"), ["100"]);
+    Ok(())
+}
+
+#[test]
+fn a_founder_restored_from_before_the_others_joined_rejoins() -> TestResult {
+    let mut cluster = Cluster::start(1);
+    cluster.stop(1)?;
+    let copy = cluster.copy_disk(1)?;
+    cluster.restart(1)?;
+    cluster.add()?;
+    cluster.add()?;
+    let mut client = connect(cluster.node(2));
+    create(&mut client, "t", "replicas = 2, replication = 'all'");
+    insert(&mut client, "t", 1, 100);
+    cluster.kill(1);
+    cluster.replace_disk(1, Some(&copy))?;
+    cluster.restart(1)?;
+    wait_until_whole(&cluster)?;
+    assert_eq!(rows(&mut connect(cluster.node(1)), "SELECT count(*) FROM t"), ["100"]);
+    Ok(())
+}
+
+#[test]
+fn a_copy_of_a_running_node_is_rejected() -> TestResult {
+    let (mut cluster, mut other) = (cluster_with_tables(), Cluster::start(3));
+    cluster.stop(3)?;
+    let copy = cluster.copy_disk(3)?;
+    cluster.restart(3)?;
+    // The copy starts at another address.
+    (1..=3).for_each(|id| other.kill(id));
+    other.replace_disk(3, Some(&copy))?;
+    other.launch(3)?;
+    assert!(!other.ended(3)?);
+    other.says(3, &["node 3 of this cluster is alive"])?;
+    expect_everywhere(&cluster, "600", "600")?;
+    assert!(!cluster.logs().contains("has lost data"), "{}", cluster.logs());
+    Ok(())
+}
+
+#[test]
 fn a_restored_node_serves_no_old_rows() -> TestResult {
     let mut cluster = cluster_with_tables();
     cluster.stop(3)?;
