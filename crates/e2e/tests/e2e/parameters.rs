@@ -149,6 +149,33 @@ fn numeric_parameters_keep_their_digits() {
 }
 
 #[test]
+fn long_numeric_operands_do_not_overflow() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "CREATE TABLE t (id bigint PRIMARY KEY, amount numeric(18,2), plain numeric)");
+    run(&mut client, "INSERT INTO t VALUES (9000000000000000000, 90000000000.30, 900000)");
+    run(&mut client, "CREATE TABLE fine (n numeric(38,30))");
+    run(&mut client, "INSERT INTO fine VALUES (0.3333333333333333333333333333)");
+    run(&mut client, "CREATE VIEW seen AS SELECT n FROM fine");
+    let third = "0.3333333333333333333333333333";
+    let above = "90000000000.30000000000000000000000001";
+    for (sql, parameter, expected) in [
+        ("SELECT count(*) FROM t WHERE id > $1 AND amount > $1 AND plain > $1", third, "1"),
+        ("SELECT round(amount * $1, 2) FROM t", third, "30000000000.10"),
+        ("SELECT round(plain * $1, 2) FROM t", third, "300000.00"),
+        ("SELECT round(plain / $1, 2) FROM t", third, "2700000.00"),
+        ("SELECT count(*) FROM t WHERE amount = $1", above, "0"),
+        ("SELECT count(*) FROM t WHERE amount < $1", above, "1"),
+        ("SELECT count(*) FROM seen WHERE n = $1", third, "1"),
+        ("SELECT $1 = 0.3333333333333333333333333333", third, "t"),
+        ("UPDATE t SET amount = amount + $1 RETURNING amount", third, "90000000000.63"),
+    ] {
+        let reply = client.execute_typed(sql, &[NUMERIC], false, &[Some(parameter.as_bytes())]);
+        assert_eq!(reply.unwrap_or_else(|e| panic!("{sql}: {e}")).scalar(), Some(expected), "{sql}");
+    }
+}
+
+#[test]
 fn date_and_timestamp_parameters_use_the_session_zone() {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);

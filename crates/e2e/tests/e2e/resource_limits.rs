@@ -52,6 +52,7 @@ fn exponential_statements_are_rejected() {
         nested(30, "(", "b", " IN (SELECT b FROM t))"),
         nested(30, "(", "b", " BETWEEN SYMMETRIC true AND false)"),
         nested(30, "position(", "s", ", 'a')"),
+        nested(22, "(SELECT ", "1", ")"),
     ] {
         assert_too_large(&mut client, &format!("SELECT {expr} AS v FROM t"));
     }

@@ -30,6 +30,7 @@ pub(crate) mod locking;
 mod materialized;
 mod moves;
 pub(crate) mod names;
+mod operands;
 mod optimized;
 mod partials;
 mod plans;

@@ -5,6 +5,7 @@
 use super::SqlSession;
 use super::bound::{Bound, Kind};
 use super::constants::Instance;
+use super::operands;
 use crate::dml::params::exceed_scale;
 use crate::keyed;
 use crate::pg::parse::Statement;
@@ -27,7 +28,7 @@ const TERM: Duration = Duration::from_secs(5);
 
 impl SqlSession {
     pub(super) async fn run(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
-        let (prepared, params) = match prepared.plan.downcast_ref::<Instance>() {
+        let (prepared, mut params) = match prepared.plan.downcast_ref::<Instance>() {
             Some(instance) => (&instance.of, instance.constants.clone()),
             None => (prepared, params),
         };
@@ -49,6 +50,9 @@ impl SqlSession {
         let reads_once = alone && matches!(bound.kind, Kind::Query) && !bound.locks;
         let mut txn = self.transaction_of(reads_once)?;
         let mut begun = txn.begin_statement().await;
+        if exceed_scale(&bound.param_types, &params) {
+            operands::shorten(&bound, &txn.catalog(), &mut params);
+        }
         let (mut attempt, mut since) = (0, None);
         loop {
             let done = match begun {

@@ -236,20 +236,19 @@ fn groups(found: &Found<'_>) -> Value {
 /// The replacement for one match: `\1` to `\9` are its groups, `\&` is all of it.
 fn expand(replacement: &str, found: &Found<'_>, out: &mut String) -> Result<()> {
     let group = |at| found.group(at).unwrap_or_default();
-    let mut chars = replacement.chars().peekable();
-    while let Some(c) = chars.next() {
-        match (c, chars.peek()) {
-            ('\\', Some('&')) => out.push_str(group(0)),
-            ('\\', Some(digit @ '1'..='9')) => out.push_str(group(*digit as usize - '0' as usize)),
-            ('\\', Some('\\')) => out.push('\\'),
-            (c, _) => {
-                out.push(c);
-                continue;
-            }
-        }
+    let mut rest = replacement;
+    while let Some((plain, escaped)) = rest.split_once('\\') {
+        let (meaning, length) = match escaped.bytes().next() {
+            Some(b'&') => (group(0), 1),
+            Some(digit @ b'1'..=b'9') => (group(usize::from(digit - b'0')), 1),
+            Some(b'\\') => ("\\", 1),
+            _ => ("\\", 0),
+        };
+        out.extend([plain, meaning]);
         check_value_size(out.len())?;
-        chars.next();
+        rest = &escaped[length..];
     }
+    out.push_str(rest);
     check_value_size(out.len())
 }
 

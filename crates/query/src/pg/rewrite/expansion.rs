@@ -14,7 +14,7 @@ use std::collections::HashMap;
 use std::ops::ControlFlow;
 
 /// Expressions that any statement may expand to, plus [`GROWTH`] for each one that is written.
-const BASE: usize = 100_000;
+const BASE: usize = 500_000;
 const GROWTH: usize = 16;
 
 /// Most relations that a statement may read once its WITH queries are copied to the places that name them.
@@ -156,6 +156,8 @@ fn copies(parent: &Expr, at: usize, child: Estimate) -> usize {
         Expr::Between { .. } if at == 0 && !child.has_between => 2,
         Expr::InList { expr, list, .. } if at == 0 && is_row(expr) => list.len(),
         Expr::InSubquery { .. } if at == 0 => 2,
+        // The optimizer visits a scalar subquery once in its parent and once by itself.
+        Expr::Subquery(_) => 2,
         Expr::AnyOp { compare_op: BinaryOperator::Eq, .. } => 2,
         Expr::AnyOp { .. } | Expr::AllOp { .. } => 4,
         // A pattern of alternatives becomes one comparison for each.

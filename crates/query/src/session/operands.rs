@@ -1,0 +1,126 @@
+//! Shortens `numeric` parameters with very many fractional digits when they are operands.
+//!
+//! Operators bring their operands to a common scale within 38 digits. A parameter such as 1/3 with 28 fractional
+//! digits would leave too little room for the other operand's integer part, and the statement would fail with 22003.
+//!
+//! Invariant: a shortened parameter compares with, and rounds to, every column, cast and literal of the statement
+//! exactly as the original does. Arithmetic sees at least [`KEPT_DIGITS`] fractional digits.
+
+use super::bound::Bound;
+use super::names;
+use crate::ddl::sql_type;
+use crate::dml::params::placeholder;
+use crate::pg::parse::Statement;
+use crate::syntax;
+use atoll_model::{Catalog, RelationId, SqlType, Value};
+use datafusion::sql::sqlparser::ast::{Expr, Statement as Ast, Value as Literal};
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+/// Fractional digits that an operand always keeps. They leave room for any `bigint`.
+const KEPT_DIGITS: i8 = 18;
+
+/// Shortens the parameters that are operands of the statement.
+pub(super) fn shorten(bound: &Bound, catalog: &Catalog, params: &mut [Value]) {
+    let Statement::Sql(ast) = bound.statement.as_ref() else { return };
+    if !params.iter().any(is_long) {
+        return;
+    }
+    let kept = KEPT_DIGITS.max(widest_scale(ast, catalog).saturating_add(1));
+    for at in operands(ast) {
+        if let Some(value) = params.get_mut(at) {
+            truncate(value, kept);
+        }
+    }
+}
+
+fn is_long(value: &Value) -> bool {
+    match value {
+        Value::Numeric(_, scale) => *scale > KEPT_DIGITS,
+        Value::Array(items) => items.iter().any(is_long),
+        _ => false,
+    }
+}
+
+/// Cuts off the digits after the first `kept`. The last one is not 0 afterwards, so the value stays strictly between
+/// the same two numbers of a smaller scale.
+fn truncate(value: &mut Value, kept: i8) {
+    match value {
+        Value::Numeric(unscaled, scale) if *scale > kept => {
+            let factor = 10_i128.pow(u32::from(scale.abs_diff(kept)));
+            let short = *unscaled / factor;
+            let looks_exact = short % 10 == 0 && *unscaled % factor != 0;
+            (*unscaled, *scale) = (if looks_exact { short + unscaled.signum() } else { short }, kept);
+        }
+        Value::Array(items) => items.iter_mut().for_each(|item| truncate(item, kept)),
+        _ => {}
+    }
+}
+
+/// The parameters that are compared or computed with something other than parameters.
+fn operands(ast: &Ast) -> BTreeSet<usize> {
+    fn parameter(expr: &Expr) -> Option<usize> {
+        match expr {
+            Expr::Cast { expr, .. } | Expr::Nested(expr) => parameter(expr),
+            _ => placeholder(expr),
+        }
+    }
+    let mut found = BTreeSet::new();
+    let _ = syntax::expressions(ast, |expr| {
+        let sides: Vec<&Expr> = match expr {
+            Expr::BinaryOp { left, right, .. } | Expr::AnyOp { left, right, .. } | Expr::AllOp { left, right, .. } => {
+                vec![left, right]
+            }
+            Expr::Between { expr, low, high, .. } => vec![expr, low, high],
+            Expr::InList { expr, list, .. } => list.iter().chain([expr.as_ref()]).collect(),
+            _ => vec![],
+        };
+        if sides.iter().any(|side| parameter(side).is_none()) {
+            found.extend(sides.into_iter().filter_map(parameter));
+        }
+        ControlFlow::Continue(())
+    });
+    found
+}
+
+/// The largest scale among the statement's casts, its literals, and the columns of the tables that it reads or writes.
+fn widest_scale(ast: &Ast, catalog: &Catalog) -> i8 {
+    let mut widest = 0;
+    let _ = syntax::expressions(ast, |expr| {
+        widest = widest.max(match expr {
+            Expr::Cast { data_type, .. } => sql_type(data_type).map_or(0, |ty| scale_of(&ty)),
+            Expr::Value(literal) => match &literal.value {
+                Literal::Number(text, _) | Literal::SingleQuotedString(text) => {
+                    atoll_model::text::parse_numeric_exact(text).map_or(0, |(_, scale)| scale)
+                }
+                _ => 0,
+            },
+            _ => 0,
+        });
+        ControlFlow::Continue(())
+    });
+    let mut pending: Vec<RelationId> = vec![];
+    syntax::relations(ast, |name| {
+        let Ok(name) = names::relation(name) else { return };
+        let table = catalog.table(&name).or_else(|| catalog.fragment(&name).map(|(table, _)| table));
+        pending.extend(table.map(|table| table.id).or_else(|| catalog.view(&name).map(|view| view.id)));
+    });
+    let mut seen = BTreeSet::new();
+    while let Some(id) = pending.pop() {
+        if !seen.insert(id) {
+            continue;
+        }
+        let columns = catalog.tables.get(&id).into_iter().flat_map(|table| &table.columns);
+        widest = columns.map(|column| scale_of(&column.ty)).fold(widest, i8::max);
+        pending.extend(catalog.views.get(&id).into_iter().flat_map(|view| &view.depends_on));
+    }
+    widest
+}
+
+fn scale_of(ty: &SqlType) -> i8 {
+    match ty {
+        SqlType::Numeric(Some((_, scale))) => *scale,
+        SqlType::Array(item) => scale_of(item),
+        _ => 0,
+    }
+}
