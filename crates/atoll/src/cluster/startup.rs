@@ -85,9 +85,13 @@ impl Startup {
             set_cluster: &*self.set_cluster,
         };
         let (has_cluster, has_peers) = (stored.cluster().is_some(), stored.members().iter().any(|m| m.node != self.me));
+        // Another cluster at a member's address is no configuration error: the founder may have lost its disk, and
+        // has to hear from this node.
+        let mut strangers = self.config.join.clone();
+        strangers.retain(|seed| stored.members().iter().all(|member| member.address != *seed));
         drop(stored);
         if has_cluster {
-            consensus::check_cluster(&*self.transport, &self.address, &self.config.join).await?;
+            consensus::check_cluster(&*self.transport, &self.address, &strangers).await?;
         }
         self.marks.start().await;
         if !has_cluster {

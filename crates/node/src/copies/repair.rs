@@ -9,8 +9,9 @@ use crate::transaction::columns_of;
 use crate::{groups, leaderless};
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, SiteEngine, SiteId, Table};
 use atoll_ports::cluster::Cluster as _;
+use atoll_ports::digest::Digest;
 use atoll_ports::repair::{LossScope, Repair};
-use atoll_ports::site::{BranchOptions, Replica};
+use atoll_ports::site::{BranchOptions, KeyRange, Replica};
 use futures::TryStreamExt as _;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -77,6 +78,11 @@ async fn rebuild(node: &Arc<Node>, table: &Arc<Table>, at: usize, site: SiteId, 
     let has_member = |copy: &&SiteId| catalog.is_group(**copy) && catalog.stored_at(**copy).contains(&site);
     if let Some(group) = fragment.replicas.iter().find(has_member) {
         return groups::rebuild_member(node, *group, site).await;
+    }
+    if catalog.is_group(site) {
+        let message = format!("site \"{}\" is a replica group", catalog.site_name(site));
+        return Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
+            .hint("Name the member to rebuild. atoll.group_members lists them."));
     }
     let (table, name) = (table.name.clone(), fragment.name.clone());
     aside::change(node, CatalogCommand::RebuildCopy { table, fragment: name, site: catalog.site_name(site) }).await?;
@@ -149,7 +155,7 @@ async fn accept_loss(node: &Arc<Node>, table: &Arc<Table>, at: usize, keep: Opti
 /// The number of rows and the site of the replica that has the most rows, counting co-located tables too.
 async fn fullest_replica(node: &Node, catalog: &Catalog, table: &Arc<Table>, at: usize) -> Result<(usize, SiteId)> {
     let fragment = &table.fragments[at];
-    let mut fullest: Option<(usize, usize, SiteId)> = None;
+    let mut counts: Vec<(usize, usize, SiteId)> = vec![];
     for site in fragment.copies() {
         let (mut total, mut own) = (0, 0);
         for related in catalog.co_located_tables(table.id) {
@@ -163,11 +169,44 @@ async fn fullest_replica(node: &Node, catalog: &Catalog, table: &Arc<Table>, at:
             total += rows;
             own = if related.id == table.id { rows } else { own };
         }
-        if fullest.is_none_or(|(most, ..)| total > most) {
-            fullest = Some((total, own, site));
+        counts.push((total, own, site));
+    }
+    let most = counts.iter().map(|(total, ..)| *total).max();
+    counts.retain(|(total, ..)| Some(*total) == most);
+    let [(total, rows, site), ref tied @ ..] = counts[..] else {
+        return Err(Error::internal("a fragment without a replica"));
+    };
+    // Either may be the newer one: a backup can be older or newer than the writes that a replica has missed.
+    for (.., other) in tied.iter().filter(|_| total > 0) {
+        if !have_same_rows(node, catalog, table, at, [site, *other]).await.unwrap_or(false) {
+            let (name, site, other) = (&fragment.name, catalog.site_name(site), catalog.site_name(*other));
+            return Err(Error::new(
+                ErrorKind::NotInPrerequisiteState,
+                format!("cannot choose a replica of \"{name}\""),
+            )
+            .detail(format!("Sites \"{site}\" and \"{other}\" have equally many rows, but not the same ones."))
+            .hint(format!("Name the newer one: ACCEPT DATA LOSS FOR FRAGMENT \"{name}\" USING site.")));
         }
     }
-    fullest.map(|(_, rows, site)| (rows, site)).ok_or_else(|| Error::internal("a fragment without a replica"))
+    Ok((rows, site))
+}
+
+async fn have_same_rows(node: &Node, catalog: &Catalog, table: &Table, at: usize, sites: [SiteId; 2]) -> Result<bool> {
+    for related in catalog.co_located_tables(table.id) {
+        let [first, second] =
+            sites.map(|site| Replica { site, fragment: related.fragments[at].id, table: related.clone() });
+        if digest(node, &first).await? != digest(node, &second).await? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+async fn digest(node: &Node, replica: &Replica) -> Result<Digest> {
+    let branch = node.sites.get(replica.site)?.site.begin(BranchOptions { read_only: true, ..patience() }).await?;
+    let digest = branch.digest(replica, &KeyRange::ALL).await;
+    branch.rollback();
+    digest
 }
 
 async fn count_rows(node: &Node, replica: &Replica) -> Result<usize> {

@@ -152,6 +152,8 @@ pub(crate) async fn rebuild_member(node: &Arc<Node>, group: SiteId, member: Site
         let known = &state.members[&member];
         match (state.log.progress(member), &known.problem) {
             (Some(progress), _) if progress.votes() && !progress.differs => Some(Ok(())),
+            // The donor applied DDL during the copy. The driver starts again by itself.
+            (Some(_), Some(error)) if error.kind() == ErrorKind::SerializationFailure => None,
             (Some(progress), Some(error)) if !progress.follows() && !progress.is_rebuilding() => {
                 Some(Err(known.member.blame(error)))
             }

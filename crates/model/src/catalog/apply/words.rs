@@ -64,10 +64,8 @@ pub(super) fn may_read_column(statements: &str, column: &str) -> bool {
     (0..tokens.len()).any(|at| {
         let (before, token, after) = (&tokens[..at], &tokens[at], &tokens[at + 1..]);
         let is_type = ends_with(before, &["::"]) || after.first().is_some_and(|next| next.kind == Kind::Literal);
-        let is_column = token.is_name()
-            && !is_type
-            && !starts_with(after, &["("])
-            && !(ends_with(before, &["extract", "("]) && starts_with(after, &["from"]));
+        let is_field = ends_with(before, &["extract", "("]) && starts_with(after, &["from"]);
+        let is_column = token.is_name() && !is_type && !is_field && !starts_with(after, &["("]);
         (is_column && token.text == column) || token.is("*") || (token.is("into") && inserts_whole_rows(after))
     })
 }

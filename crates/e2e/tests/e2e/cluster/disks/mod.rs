@@ -188,7 +188,9 @@ fn a_fragment_without_a_good_replica_fails_until_the_loss_is_accepted() -> TestR
     run(&mut client, "CREATE TABLE single (id int PRIMARY KEY, n int) TABLESPACE node3");
     let both = "sites = 'node2, node3', replication = 'all', on_replica_down = 'catch_up'";
     run(&mut client, &format!("CREATE TABLE pair (id int PRIMARY KEY, n int) WITH ({both})"));
+    run(&mut client, &format!("CREATE TABLE tied (id int PRIMARY KEY, n int) WITH ({both})"));
     insert(&mut client, "single", 1, 10);
+    insert(&mut client, "tied", 1, 10);
     cluster.stop(3)?;
     let copy = cluster.copy_disk(3)?;
     cluster.restart(3)?;
@@ -196,9 +198,11 @@ fn a_fragment_without_a_good_replica_fails_until_the_loss_is_accepted() -> TestR
     let mut client = connect(cluster.node(1));
     insert(&mut client, "single", 11, 20);
     insert(&mut client, "pair", 1, 30);
+    run(&mut client, "UPDATE tied SET n = 2");
     // The replica of `pair` on node 2 misses one row, so that on node 3 is its last good one.
     cluster.stop(2)?;
     cluster.eventually("a write without node 2", |c| c.query("INSERT INTO pair VALUES (31, 1)").map(|_| true))?;
+    cluster.eventually("a write without node 2", |c| c.query("UPDATE tied SET n = 3").map(|_| true))?;
     cluster.kill(3);
     cluster.replace_disk(3, Some(&copy))?;
     cluster.launch(2)?;
@@ -213,22 +217,26 @@ fn a_fragment_without_a_good_replica_fails_until_the_loss_is_accepted() -> TestR
             "SELECT * FROM single a JOIN single b USING (id)",
             "INSERT INTO single VALUES (15, 1)",
             "UPDATE single SET n = 2 WHERE id = 1",
-            "MOVE FRAGMENT single TO node2",
+            "MOVE FRAGMENT single_0 TO node2",
         ] {
             let (state, message) = refused(&mut client, sql);
-            assert_eq!((state.as_str(), message.contains("fragment \"single\"")), ("XX001", true), "{sql}: {message}");
+            assert_eq!((state.as_str(), message.contains("\"single_0\"")), ("XX001", true), "{sql}: {message}");
         }
         assert_eq!(refused(&mut client, "SELECT count(*) FROM pair").0, "XX001");
     }
     let mut client = connect(cluster.node(2));
     let lost = "SELECT table_name FROM atoll.replicas WHERE state = 'lost' ORDER BY 1";
-    assert_eq!(rows(&mut client, lost), ["pair", "single"]);
+    assert_eq!(rows(&mut client, lost), ["pair", "single", "tied"]);
     assert!(cluster.node(1).get("/metrics")?.1.contains("atoll_table_lost_fragments{table=\"single\"} 1"));
     becomes(&mut client, "SELECT count(*) FROM atoll.site_states WHERE state = 'down'", &["0"]);
     let mut coordinator = connect(cluster.node(cluster.coordinator()?));
     becomes(&mut coordinator, "SELECT count(*) FROM atoll.site_states WHERE state = 'down'", &["0"]);
+    assert_eq!(refused(&mut client, "ACCEPT DATA LOSS FOR TABLE tied").0, "55000", "equally many, but other rows");
+    run(&mut client, "ACCEPT DATA LOSS FOR FRAGMENT tied_0 USING node2");
+    assert_eq!(rows(&mut client, "SELECT sum(n) FROM tied"), ["20"]);
     run(&mut client, "ACCEPT DATA LOSS ON SITE node3");
-    assert_eq!(client.notices().len(), 2, "{:?}", client.notices());
+    let accepted = |name: &str| format!("{:?}", client.notices()).contains(name);
+    assert!(accepted("single_0") && accepted("pair_0"), "{:?}", client.notices());
     assert_eq!(rows(&mut client, "SELECT count(*) FROM single"), ["10"], "the restored rows");
     assert_eq!(rows(&mut client, "SELECT count(*) FROM pair"), ["30"], "the rows of the fullest replica");
     insert(&mut client, "single", 11, 20);
@@ -314,9 +322,12 @@ fn a_founder_that_was_not_called_in_time_stops_serving() -> TestResult {
     cluster.replace_disk(1, None)?;
     cluster.restart(1)?;
     cluster.says(1, &["founded a cluster"])?;
-    cluster.set(2, vec![("ATOLL_JOIN", cluster.node(3).peers_address().to_string())]);
+    cluster.set(2, vec![("ATOLL_JOIN", cluster.node(1).peers_address().to_string())]);
     cluster.launch(2)?;
-    rejects_clients(&cluster, 1, "another cluster has a node 1")
+    rejects_clients(&cluster, 1, "another cluster has a node 1")?;
+    cluster.launch(3)?;
+    cluster.eventually("node 2 serves", |_| cluster.node(2).connect().map(|_| true))?;
+    Ok(())
 }
 
 #[test]
