@@ -232,11 +232,11 @@ fn a_fragment_without_a_good_replica_fails_until_the_loss_is_accepted() -> TestR
     let mut coordinator = connect(cluster.node(cluster.coordinator()?));
     becomes(&mut coordinator, "SELECT count(*) FROM atoll.site_states WHERE state = 'down'", &["0"]);
     assert_eq!(refused(&mut client, "ACCEPT DATA LOSS FOR TABLE tied").0, "55000", "equally many, but other rows");
-    run(&mut client, "ACCEPT DATA LOSS FOR FRAGMENT tied_0 USING node2");
+    run(&mut client, "ACCEPT DATA LOSS FOR FRAGMENT tied USING node2");
     assert_eq!(rows(&mut client, "SELECT sum(n) FROM tied"), ["20"]);
     run(&mut client, "ACCEPT DATA LOSS ON SITE node3");
     let accepted = |name: &str| format!("{:?}", client.notices()).contains(name);
-    assert!(accepted("single_0") && accepted("pair_0"), "{:?}", client.notices());
+    assert!(accepted("single") && accepted("pair"), "{:?}", client.notices());
     assert_eq!(rows(&mut client, "SELECT count(*) FROM single"), ["10"], "the restored rows");
     assert_eq!(rows(&mut client, "SELECT count(*) FROM pair"), ["30"], "the rows of the fullest replica");
     insert(&mut client, "single", 11, 20);
