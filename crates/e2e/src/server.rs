@@ -564,10 +564,12 @@ pub fn atoll_command() -> io::Result<Command> {
 /// The same.
 pub(crate) fn command_of(program: PathBuf) -> io::Result<Command> {
     if !program.exists() {
-        let message = format!("{} is not built: run `cargo build --release`", program.display());
+        let message = format!("{} is not built: run `cargo build`", program.display());
         return Err(io::Error::new(io::ErrorKind::NotFound, message));
     }
     let mut command = Command::new(program);
+    // Cargo sets this for the tests' own threads. Users run the server without it.
+    command.env_remove("RUST_MIN_STACK");
     // Settings of the person who runs the tests are not the tests' settings.
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("ATOLL_") {

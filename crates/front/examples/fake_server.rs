@@ -1,7 +1,7 @@
 //! The entrances before a database that does nothing: what remains is what the entrances themselves cost.
 //!
 //! ```text
-//! cargo run --release -p atoll-front --example fake_server -- 127.0.0.1:5439
+//! cargo run --example fake_server -- 127.0.0.1:5439
 //! echo 'SELECT abalance FROM pgbench_accounts WHERE aid = :aid;' > one.sql
 //! pgbench -h 127.0.0.1 -p 5439 -U atoll -n -M prepared -c 8 -T 10 -D aid=1 -f one.sql atoll
 //! ```

@@ -43,7 +43,7 @@ fn compare(pair: Pair, programs: &Programs, test: &str, time: Duration) -> Tally
                 let (program, difference) = pair.shrink(&program, difference);
                 let statements: Vec<String> = program.statements.iter().map(ToString::to_string).collect();
                 panic!(
-                    "seed {seed}: after\n\n{}\n\n{}\n\nto repeat: ATOLL_DIFF_SEED={seed} cargo nextest run --release -p atoll-e2e {test}",
+                    "seed {seed}: after\n\n{}\n\n{}\n\nto repeat: ATOLL_DIFF_SEED={seed} scripts/test --test e2e {test}",
                     statements.join("\n"),
                     difference.text
                 );
