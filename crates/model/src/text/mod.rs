@@ -11,6 +11,7 @@ mod interval;
 mod json;
 mod jsonb;
 mod number;
+mod numeric;
 
 pub use array::{parse_array, write_quoted_element};
 pub use datetime::{
@@ -22,10 +23,8 @@ pub use inet::Inet;
 pub use interval::{Interval, parse_interval, write_interval};
 pub use json::{JsonParts, check_json, json_parts, normalise_jsonb};
 pub use jsonb::{Json, Key as JsonKey};
-pub use number::{
-    fits_precision, parse_f32, parse_f64, parse_i16, parse_i32, parse_i64, parse_numeric, parse_numeric_exact, rescale,
-    write_f32, write_f64, write_int, write_numeric,
-};
+pub use number::{parse_f32, parse_f64, parse_i16, parse_i32, parse_i64, write_f32, write_f64, write_int};
+pub use numeric::{fits_precision, parse_numeric, parse_numeric_exact, rescale, write_numeric};
 
 use crate::{Error, ErrorKind, Result, SqlType, Value, Zone, round_time, round_timestamp};
 

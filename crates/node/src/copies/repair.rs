@@ -11,7 +11,7 @@ use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, SiteEngine,
 use atoll_ports::cluster::Cluster as _;
 use atoll_ports::digest::Digest;
 use atoll_ports::repair::{LossScope, Repair};
-use atoll_ports::site::{BranchOptions, KeyRange, Replica};
+use atoll_ports::site::{Branch, BranchOptions, KeyRange, Replica};
 use futures::TryStreamExt as _;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -202,15 +202,19 @@ async fn have_same_rows(node: &Node, catalog: &Catalog, table: &Table, at: usize
     Ok(true)
 }
 
+async fn read_only_branch(node: &Node, replica: &Replica) -> Result<Arc<dyn Branch>> {
+    node.sites.get(replica.site)?.site.begin(BranchOptions { read_only: true, ..patience() }).await
+}
+
 async fn digest(node: &Node, replica: &Replica) -> Result<Digest> {
-    let branch = node.sites.get(replica.site)?.site.begin(BranchOptions { read_only: true, ..patience() }).await?;
+    let branch = read_only_branch(node, replica).await?;
     let digest = branch.digest(replica, &KeyRange::ALL).await;
     branch.rollback();
     digest
 }
 
 async fn count_rows(node: &Node, replica: &Replica) -> Result<usize> {
-    let branch = node.sites.get(replica.site)?.site.begin(BranchOptions { read_only: true, ..patience() }).await?;
+    let branch = read_only_branch(node, replica).await?;
     let keys = columns_of(&*branch, replica, None, &replica.table.key_positions())?;
     let rows = keys.try_fold(0, async |rows, chunk| Ok(rows + chunk.len())).await;
     branch.rollback();

@@ -1,0 +1,301 @@
+//! `numeric` in text, and its precision and scale.
+//!
+//! Invariant: a value is an `i128` of at most 38 digits with a scale; rounding is half away from zero.
+
+use super::invalid_text;
+use crate::types::UNCONSTRAINED_SCALE;
+use crate::{Error, ErrorKind, Result};
+
+/// Digits that an `i128` holds in any case: Arrow's limit too.
+const MAX_DIGITS: u32 = 38;
+
+/// `numeric`: the unscaled number and its scale (the declared one, or [`UNCONSTRAINED_SCALE`]), rounded half away from zero.
+///
+/// # Errors
+/// 22P02; 22003 when it does not fit the precision (38 digits in any case); 0A000 for NaN and infinities.
+pub fn parse_numeric(text: &str, limits: Option<(u8, i8)>) -> Result<(i128, i8)> {
+    let scale = limits.map_or(UNCONSTRAINED_SCALE, |(_, s)| s);
+    let body = text.trim_ascii().as_bytes();
+    let (negative, mut rest) = match body {
+        [b'-', rest @ ..] => (true, rest),
+        [b'+', rest @ ..] => (false, rest),
+        all => (false, all),
+    };
+    let bad = || match text.trim_ascii().trim_start_matches(['+', '-']).to_ascii_lowercase().as_str() {
+        "nan" | "inf" | "infinity" => {
+            Error::unsupported(format!("numeric cannot hold {}", text.trim_ascii())).hint("Use double precision.")
+        }
+        _ => invalid_text("numeric", text),
+    };
+    let mut mantissa: u128 = 0;
+    // Significant digits taken; digits after the point taken; power of ten of digits before the point dropped.
+    let (mut taken, mut fraction, mut dropped) = (0u32, 0i64, 0i64);
+    let (mut any, mut point) = (false, false);
+    // The first digit that did not fit, for rounding when nothing else is cut off.
+    let mut next = None;
+    while let Some((&b, tail)) = rest.split_first() {
+        match b {
+            b'0'..=b'9' => {
+                any = true;
+                if taken < MAX_DIGITS {
+                    mantissa = mantissa * 10 + u128::from(b - b'0');
+                    taken += u32::from(mantissa != 0);
+                    fraction += i64::from(point);
+                } else {
+                    next = next.or(Some(b));
+                    dropped += i64::from(!point);
+                }
+            }
+            b'.' if !point => point = true,
+            _ => break,
+        }
+        rest = tail;
+    }
+    if !any {
+        return Err(bad());
+    }
+    let mut exponent: i64 = 0;
+    if let [b'e' | b'E', tail @ ..] = rest {
+        let (minus, digits) = match tail {
+            [b'-', d @ ..] => (true, d),
+            [b'+', d @ ..] => (false, d),
+            d => (false, d),
+        };
+        if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
+            return Err(bad());
+        }
+        // Beyond a million no digit could be left: saturating keeps the arithmetic small.
+        exponent = digits.iter().fold(0i64, |n, d| (n * 10 + i64::from(d - b'0')).min(1_000_000));
+        if minus {
+            exponent = -exponent;
+        }
+        rest = &[];
+    }
+    if !rest.is_empty() {
+        return Err(bad());
+    }
+    let overflow = || overflow(limits);
+    let shift = i64::from(scale) - (fraction - exponent - dropped);
+    let magnitude = if mantissa == 0 {
+        0
+    } else if shift > 0 {
+        let factor = u32::try_from(shift).ok().and_then(|s| 10u128.checked_pow(s)).ok_or_else(overflow)?;
+        mantissa.checked_mul(factor).ok_or_else(overflow)?
+    } else if shift == 0 {
+        mantissa + u128::from(next.is_some_and(|d| d >= b'5'))
+    } else {
+        match u32::try_from(-shift).ok().and_then(|s| 10u128.checked_pow(s)) {
+            Some(factor) => mantissa / factor + u128::from(mantissa % factor >= factor / 2),
+            None => 0,
+        }
+    };
+    let value = i128::try_from(magnitude).map_err(|_| overflow())?;
+    if !fits_precision(value, limits.map_or(MAX_DIGITS as u8, |(p, _)| p)) {
+        return Err(overflow());
+    }
+    Ok((if negative { -value } else { value }, scale))
+}
+
+/// Parses a `numeric` with all its digits, rounding only beyond 38. The scale is [`UNCONSTRAINED_SCALE`] if that
+/// represents the number exactly.
+///
+/// # Errors
+/// As [`parse_numeric`].
+pub fn parse_numeric_exact(text: &str) -> Result<(i128, i8)> {
+    let at_scale = |scale: i8| parse_numeric(text, Some((MAX_DIGITS as u8, scale)));
+    // The integer part may have been rounded up to a power of ten, so try one digit fewer first.
+    let whole = at_scale(0)?.0.unsigned_abs().saturating_sub(1);
+    let finest = (MAX_DIGITS - whole.checked_ilog10().map_or(0, |log| log + 1)) as i8;
+    let (mut unscaled, mut scale) = at_scale(finest).or_else(|_| at_scale(finest - 1))?;
+    while scale > UNCONSTRAINED_SCALE && unscaled % 10 == 0 {
+        (unscaled, scale) = (unscaled / 10, scale - 1);
+    }
+    Ok((unscaled, scale))
+}
+
+fn overflow(limits: Option<(u8, i8)>) -> Error {
+    let error = Error::new(ErrorKind::NumericOutOfRange, "numeric field overflow");
+    match limits {
+        Some((p, s)) => {
+            let whole = i32::from(p) - i32::from(s);
+            let least = if whole == 0 { "1".to_string() } else { format!("10^{whole}") };
+            error.detail(format!(
+                "A field with precision {p}, scale {s} must round to an absolute value less than {least}."
+            ))
+        }
+        None => error.detail(format!(
+            "Numeric without precision holds {} digits, {UNCONSTRAINED_SCALE} of them after the point.",
+            MAX_DIGITS
+        )),
+    }
+}
+
+/// Whether a number has at most that many digits.
+pub fn fits_precision(unscaled: i128, precision: u8) -> bool {
+    match 10u128.checked_pow(u32::from(precision)) {
+        Some(limit) => unscaled.unsigned_abs() < limit,
+        None => true,
+    }
+}
+
+/// The same number with another scale, rounded half away from zero. `None`: it does not fit.
+pub fn rescale(unscaled: i128, from: i8, to: i8) -> Option<i128> {
+    let shift = i32::from(to) - i32::from(from);
+    if shift >= 0 {
+        return unscaled.checked_mul(10i128.checked_pow(shift.unsigned_abs())?);
+    }
+    let Some(factor) = 10u128.checked_pow(shift.unsigned_abs()) else { return Some(0) };
+    let magnitude = unscaled.unsigned_abs();
+    // Divided by at least ten: it fits the positive half again.
+    let rounded = (magnitude / factor + u128::from(magnitude % factor >= factor / 2)) as i128;
+    Some(if unscaled < 0 { -rounded } else { rounded })
+}
+
+/// Writes a numeric: with exactly `digits` after the point, or without trailing zeros when that is `None`.
+pub fn write_numeric(unscaled: i128, scale: i8, digits: Option<i8>, out: &mut Vec<u8>) {
+    if let Some(digits) = digits
+        && digits < scale
+        && let Some(rounded) = rescale(unscaled, scale, digits)
+    {
+        return write_numeric(rounded, digits, Some(digits), out);
+    }
+    if unscaled < 0 {
+        out.push(b'-');
+    }
+    let mut buffer = itoa::Buffer::new();
+    let text = buffer.format(unscaled.unsigned_abs()).as_bytes();
+    if scale <= 0 {
+        out.extend_from_slice(text);
+        if unscaled != 0 {
+            out.resize(out.len() + usize::from(scale.unsigned_abs()), b'0');
+        }
+        if let Some(digits @ 1..) = digits {
+            out.push(b'.');
+            out.resize(out.len() + usize::from(digits.unsigned_abs()), b'0');
+        }
+        return;
+    }
+    let scale = usize::from(scale.unsigned_abs());
+    let (whole, zeros, fraction) = match text.len().checked_sub(scale) {
+        Some(at) if at > 0 => (&text[..at], 0, &text[at..]),
+        _ => (&b"0"[..], scale - text.len(), text),
+    };
+    out.extend_from_slice(whole);
+    match digits {
+        Some(digits) => {
+            let digits = usize::from(digits.unsigned_abs());
+            out.push(b'.');
+            out.resize(out.len() + zeros, b'0');
+            out.extend_from_slice(fraction);
+            out.resize(out.len() + digits.saturating_sub(scale), b'0');
+        }
+        None => {
+            let kept = fraction.iter().rposition(|b| *b != b'0').map_or(0, |last| last + 1);
+            if kept > 0 {
+                out.push(b'.');
+                out.resize(out.len() + zeros, b'0');
+                out.extend_from_slice(&fraction[..kept]);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::utf8;
+    use super::*;
+    use proptest::prelude::*;
+
+    fn numeric(text: &str, limits: Option<(u8, i8)>) -> Result<String, ErrorKind> {
+        let (v, s) = parse_numeric(text, limits).map_err(|e| e.kind())?;
+        let mut out = Vec::new();
+        write_numeric(v, s, limits.map(|(_, s)| s), &mut out);
+        Ok(utf8(out))
+    }
+
+    #[test]
+    fn numerics() {
+        for (text, limits, want) in [
+            ("12.50", None, "12.5"),
+            ("12.50", Some((10, 2)), "12.50"),
+            ("-0.005", Some((10, 2)), "-0.01"),
+            ("0.004999", Some((10, 2)), "0.00"),
+            ("1e3", Some((10, 2)), "1000.00"),
+            ("1.5e-3", None, "0.0015"),
+            (".5", None, "0.5"),
+            ("5.", None, "5"),
+            ("0", Some((5, 0)), "0"),
+            ("-7", Some((5, 0)), "-7"),
+            ("12345", Some((3, -2)), "12300"),
+            ("0.00000000005", None, "0.0000000001"),
+            ("99999999999999999999999999999999999999", Some((38, 0)), "99999999999999999999999999999999999999"),
+            ("0e999999999999", None, "0"),
+            ("1e-999999999999", None, "0"),
+            ("0.000000000000000000000000000000000000000000000000001", Some((38, 2)), "0.00"),
+        ] {
+            assert_eq!(numeric(text, limits).as_deref(), Ok(want), "{text}");
+        }
+        for (text, limits, want) in [
+            ("1000", Some((3, 0)), ErrorKind::NumericOutOfRange),
+            ("999.995", Some((5, 2)), ErrorKind::NumericOutOfRange),
+            ("100000000000000000000000000000000000000", Some((38, 0)), ErrorKind::NumericOutOfRange),
+            ("1e40", None, ErrorKind::NumericOutOfRange),
+            ("", None, ErrorKind::InvalidText),
+            (".", None, ErrorKind::InvalidText),
+            ("1e", None, ErrorKind::InvalidText),
+            ("1.2.3", None, ErrorKind::InvalidText),
+            ("NaN", None, ErrorKind::NotSupported),
+        ] {
+            assert_eq!(numeric(text, limits), Err(want), "{text}");
+        }
+    }
+
+    #[test]
+    fn exact_numerics_keep_their_digits() {
+        let nines = "9".repeat(38);
+        for (text, want) in [
+            ("0", (0, 10)),
+            ("1", (10i128.pow(10), 10)),
+            ("-12.5", (-125 * 10i128.pow(9), 10)),
+            ("0.123456789012345678", (123_456_789_012_345_678, 18)),
+            ("1e-30", (1, 30)),
+            (nines.as_str(), (10i128.pow(38) - 1, 0)),
+            (format!("0.{nines}").as_str(), (10i128.pow(38) - 1, 38)),
+            (format!("0.{nines}9").as_str(), (10i128.pow(10), 10)),
+        ] {
+            assert_eq!(parse_numeric_exact(text).ok(), Some(want), "{text}");
+        }
+        assert_eq!(parse_numeric_exact("1e38").map_err(|e| e.kind()), Err(ErrorKind::NumericOutOfRange));
+    }
+
+    #[test]
+    fn rescaling_rounds_half_away_from_zero() {
+        assert_eq!(rescale(125, 2, 1), Some(13));
+        assert_eq!(rescale(-125, 2, 1), Some(-13));
+        assert_eq!(rescale(-124, 2, 1), Some(-12));
+        assert_eq!(rescale(5, 0, 3), Some(5000));
+        assert_eq!(rescale(i128::MAX, 0, 1), None);
+        assert_eq!(rescale(i128::MIN, 38, -38), Some(0));
+    }
+
+    proptest! {
+        #[test]
+        fn numerics_read_back(v in -(10i128.pow(38) - 1)..10i128.pow(38), s in 0i8..=38) {
+            let mut out = Vec::new();
+            write_numeric(v, s, Some(s), &mut out);
+            prop_assert_eq!(parse_numeric(&utf8(out), Some((38, s))).ok(), Some((v, s)));
+            let mut out = Vec::new();
+            write_numeric(v, s, None, &mut out);
+            prop_assert_eq!(parse_numeric(&utf8(out), Some((38, s))).ok(), Some((v, s)));
+        }
+
+        #[test]
+        fn no_text_panics(text in ".{0,60}", digits in "[-+]?[0-9]{0,60}[.]?[0-9]{0,60}(e[-+]?[0-9]{1,12})?") {
+            for t in [&text, &digits] {
+                for limits in [None, Some((38, 38)), Some((38, 0)), Some((1, 1)), Some((3, -4))] {
+                    let _ = parse_numeric(t, limits);
+                }
+            }
+        }
+    }
+}
