@@ -142,7 +142,7 @@ impl Process for ThisNode {
     }
 
     async fn timestamp(&self) -> Option<Timestamp> {
-        // A write must not have the servers chosen: a cluster that is still small would keep one for ever.
+        // A write must not have the servers chosen: a cluster that is still forming would choose a single one.
         self.terms.get()?.timestamps.next().await.ok()
     }
 }

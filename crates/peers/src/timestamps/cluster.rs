@@ -1,24 +1,10 @@
-//! The timestamps of a cluster at one of its nodes: which nodes serve them, and drawing them there.
+//! The timestamps of a cluster at one of its nodes: follows the choice of servers (`choice.rs`), and serves and draws
+//! timestamps in its generation.
 //!
-//! # When the servers are chosen
-//!
-//! Once, by the coordinator, among the nodes that vote:
-//!
-//! * as soon as there are [`ENOUGH`] of them, and as many answer: it takes those that do;
-//! * before that, if somebody wants a timestamp: then the voters that there are have to do. A cluster that is asked while it has one node or two
-//!   has one server for ever, and no timestamps while that is down.
-//!
-//! The choice is one of the coordinator's own values. So it is written in an epoch, which sees what earlier ones have chosen, and every node reads it
-//! in its own replica.
-//!
-//! # A node whose disk was lost
-//!
-//! It may join again under its old id, as a voter without a past. As a server it would hand out timestamps that there were before. So a server is
-//! a node with its store, whose number was drawn at random, and another store under the same id serves nothing.
-//!
-//! Invariant: no node serves or draws timestamps by another choice than the first.
+//! Invariant: a node serves a generation only with the store that it had when that generation was chosen.
 
-use super::{Lanes, Options, Question, Timestamps};
+use super::choice::{Choice, Chooser, Chosen, ENOUGH, Nodes};
+use super::{Generation, Options, Question, Timestamps};
 use crate::consensus::{Consensus, Registry};
 use crate::coordinator::{Coordination, Role};
 use crate::membership::Members;
@@ -26,42 +12,26 @@ use crate::records::Records;
 use crate::wire;
 use async_trait::async_trait;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
-use atoll_ports::site::BranchOptions;
 use atoll_ports::transport::{Answerer, Service, Transport};
 use atoll_storage::Store;
 use bytes::Bytes;
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::{Mutex, OnceCell};
+use tokio::sync::watch;
 
-/// Voters with which the servers are chosen unasked: the smallest number of which one can be spared.
-const ENOUGH: usize = 3;
+/// How often a node checks whether the servers have changed, or should.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often it is looked whether the servers can be chosen, or were, until this node has begun.
-const LOOK: Duration = Duration::from_millis(500);
+const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a node may take to name its store, and the coordinator to choose.
-const NAMES: Duration = Duration::from_secs(1);
-const CHOOSES: Duration = Duration::from_secs(5);
-
-/// The key of the choice among the coordinator's own values.
-const SERVERS: &[u8] = b"timestamps";
+/// For a request that makes the coordinator ask the other nodes.
+const CHOICE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The name of the record that has the store's number.
 const STORE: &str = "store";
-
-/// The servers, as all nodes agree on them.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct Chosen {
-    lanes: Lanes,
-    /// The numbers of the stores of all that answered.
-    stores: BTreeMap<NodeId, u64>,
-}
 
 /// A node of a cluster, as far as timestamps need it.
 pub struct Place {
@@ -84,8 +54,11 @@ pub struct ClusterTimestamps {
     place: Place,
     /// The number of this node's store.
     store: u64,
-    choosing: Mutex<()>,
-    begun: OnceCell<Timestamps>,
+    choosing: tokio::sync::Mutex<()>,
+    /// Held while a generation is opened, so that its server is opened once.
+    opening: parking_lot::Mutex<()>,
+    /// The latest generation that this node knows.
+    current: watch::Sender<Option<Arc<Timestamps>>>,
 }
 
 impl ClusterTimestamps {
@@ -108,8 +81,9 @@ impl ClusterTimestamps {
             options,
             place,
             store,
-            choosing: Mutex::default(),
-            begun: OnceCell::new(),
+            choosing: tokio::sync::Mutex::default(),
+            opening: parking_lot::Mutex::default(),
+            current: watch::Sender::new(None),
         });
         tokio::spawn(follow(timestamps.this.clone()));
         Ok(timestamps)
@@ -120,8 +94,8 @@ impl ClusterTimestamps {
     /// # Errors
     /// `SiteUnavailable`: too few servers have answered in time, or they are not chosen yet and cannot be now; `ProgramLimit`: too many wait. Trying again is safe.
     pub async fn draw(&self, count: u16) -> Result<Vec<Timestamp>> {
-        let timestamps = self.timestamps().await?;
-        let mut drawn = try_join_all((0..count).map(|_| timestamps.next())).await?;
+        self.at_least(Generation::FIRST.number).await?;
+        let mut drawn = try_join_all((0..count).map(|_| self.next())).await?;
         drawn.sort_unstable();
         Ok(drawn)
     }
@@ -131,112 +105,123 @@ impl ClusterTimestamps {
     /// # Errors
     /// As [`ClusterTimestamps::draw`].
     pub async fn next(&self) -> Result<Timestamp> {
-        let none = || Error::new(ErrorKind::SiteUnavailable, "the timestamp servers are not chosen yet");
-        self.begun.get().ok_or_else(none)?.next().await
+        let mut current = self.current.subscribe();
+        loop {
+            let none = || Error::new(ErrorKind::SiteUnavailable, "the timestamp servers are not chosen yet");
+            let timestamps = current.borrow_and_update().clone().ok_or_else(none)?;
+            // The servers of a generation that is being replaced do not reply, so the request moves to the next.
+            tokio::select! {
+                biased;
+                drawn = timestamps.next() => return drawn,
+                _ = current.changed() => {}
+            }
+        }
     }
 
-    async fn timestamps(&self) -> Result<&Timestamps> {
-        self.begun.get_or_try_init(async || self.begin_among(self.chosen().await?)).await
+    /// Returns the given generation or a later one. Has the coordinator make the first choice if there is none.
+    async fn at_least(&self, generation: u64) -> Result<Arc<Timestamps>> {
+        if let Some(current) = self.current_from(generation) {
+            return Ok(current);
+        }
+        let choice = match (self.known()?, self.coordinator()) {
+            (Some(choice), _) => choice,
+            (None, Some(node)) => Choice::first(self.call(node, &Question::Servers, CHOICE_TIMEOUT).await?),
+            (None, None) => self.choose(None).await?,
+        };
+        self.adopt(choice)
     }
 
-    fn begin_among(&self, Chosen { lanes, stores }: Chosen) -> Result<Timestamps> {
+    fn current_from(&self, generation: u64) -> Option<Arc<Timestamps>> {
+        self.current.borrow().clone().filter(|current| current.generation().number >= generation)
+    }
+
+    /// Switches to a choice, unless this node has it or a later one already.
+    fn adopt(&self, Choice { generation, servers: Chosen { lanes, stores } }: Choice) -> Result<Arc<Timestamps>> {
+        let _opening = self.opening.lock();
+        if let Some(current) = self.current_from(generation.number) {
+            return Ok(current);
+        }
         let Place { store, transport, members, .. } = &self.place;
-        let me = members.me().node;
-        if stores.get(&me).is_none_or(|store| *store == self.store) {
-            return Timestamps::begin(self.options, store, transport.clone(), members.clone(), lanes);
-        }
-        tracing::warn!("this node was a timestamp server and has lost its disk: it serves no timestamps any more");
-        Timestamps::with(None, self.options, transport.clone(), members.clone(), lanes)
+        let store = (stores.get(&members.me().node) == Some(&self.store)).then_some(store);
+        let timestamps = Timestamps::open(self.options, store, transport.clone(), members.clone(), lanes, generation)?;
+        let timestamps = Arc::new(timestamps);
+        self.current.send_replace(Some(timestamps.clone()));
+        Ok(timestamps)
     }
 
-    /// The servers, if this node has heard of them.
-    fn known(&self) -> Result<Option<Chosen>> {
-        self.place.consensus.value(SERVERS).map(|value| wire::decode(&value)).transpose()
+    /// The choice in this node's replica of the cluster's state.
+    fn known(&self) -> Result<Option<Choice>> {
+        Choice::read(|key| Ok(self.place.consensus.value(key)))
     }
 
-    /// The servers. If need be, the coordinator chooses them now.
-    async fn chosen(&self) -> Result<Chosen> {
-        let role = *self.place.coordination.role().borrow();
-        match (self.known()?, role) {
-            (Some(chosen), _) => Ok(chosen),
-            (None, Role::Follows { node, .. }) => self.ask(node, &Question::Servers, CHOOSES).await,
-            (None, Role::Coordinator { .. } | Role::Vacant) => self.choose().await,
+    /// The coordinator, if that is another node.
+    fn coordinator(&self) -> Option<NodeId> {
+        match *self.place.coordination.role().borrow() {
+            Role::Follows { node, .. } => Some(node),
+            Role::Coordinator { .. } | Role::Vacant => None,
         }
     }
 
-    /// Has this node choose the servers, as the coordinator. That goes on to its end if nobody waits any more, so that no two choices are under way.
-    async fn choose(&self) -> Result<Chosen> {
+    /// Runs [`Chooser::choose`] to its end even if the caller gives up, so that no two choices are under way.
+    async fn choose(&self, replace: Option<u64>) -> Result<Choice> {
         let gone = || Error::new(ErrorKind::AdminShutdown, "this node is shutting down");
         let this = self.this.upgrade().ok_or_else(gone)?;
         let choosing = tokio::spawn(async move {
             let _alone = this.choosing.lock().await;
-            this.choose_alone().await
+            Chooser { place: &this.place, nodes: &*this }.choose(replace).await
         });
         choosing.await.map_err(|panic| Error::internal(panic.to_string()))?
     }
 
-    async fn choose_alone(&self) -> Result<Chosen> {
+    /// Adopts the latest choice, and asks for a new one if this node sees a reason.
+    async fn check(&self) -> Result<()> {
         let Place { consensus, coordination, .. } = &self.place;
-        let epoch = coordination.holds().ok_or_else(|| {
-            let message = "the timestamp servers are not chosen yet, and this node does not coordinate the cluster";
-            Error::new(ErrorKind::SiteUnavailable, message).hint("Try again in a moment.")
-        })?;
-        let branch = consensus.home(epoch, Consensus::draw_run()).begin(BranchOptions::default()).await?;
-        let values = || branch.meta().ok_or_else(|| Error::internal("the coordinator has no values of its own"));
-        if let Some(chosen) = values()?.get(SERVERS)? {
-            return wire::decode(&chosen);
-        }
-        let voters = consensus.voters();
-        let stores = self.stores(&voters).await;
-        let needed = voters.len().min(ENOUGH);
-        if stores.len() < needed {
-            let message =
-                format!("{} of {} nodes answer: timestamp servers are chosen of {needed}", stores.len(), voters.len());
-            return Err(Error::new(ErrorKind::SiteUnavailable, message).hint("Start the nodes that are down."));
-        }
-        let chosen = Chosen { lanes: Lanes::among(stores.keys().copied())?, stores };
-        values()?.put(SERVERS, Some(wire::encode(&chosen)?.to_vec()));
-        branch.commit().await?;
-        tracing::info!(servers = ?chosen.lanes.0, "the timestamp servers of this cluster are chosen");
-        Ok(chosen)
-    }
-
-    /// The numbers of these nodes' stores, of those that answer.
-    async fn stores(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, u64> {
-        let me = self.place.members.me().node;
-        let number = async |node: NodeId| match node == me {
-            true => Some((node, self.store)),
-            false => Some((node, self.ask(node, &Question::Store, NAMES).await.ok()?)),
+        let coordinates = coordination.holds().is_some();
+        let Some(choice) = self.known()? else {
+            if coordinates && consensus.voters().len() >= ENOUGH {
+                self.adopt(self.choose(None).await?)?;
+            }
+            return Ok(());
         };
-        join_all(nodes.iter().map(|node| number(*node))).await.into_iter().flatten().collect()
+        let (generation, is_outdated) = (choice.generation.number, coordinates && choice.is_outdated(consensus));
+        let current = self.adopt(choice)?;
+        // A sealed server asks too, in case the coordinator that sealed it failed before it stored the next choice.
+        if is_outdated || (current.generation().number == generation && current.has_stopped_serving()) {
+            match self.coordinator() {
+                Some(node) => self.call(node, &Question::Replace { generation }, CHOICE_TIMEOUT).await?,
+                None => drop(self.adopt(self.choose(Some(generation)).await?)?),
+            }
+        }
+        Ok(())
     }
 
-    async fn ask<T: DeserializeOwned>(&self, node: NodeId, question: &Question, within: Duration) -> Result<T> {
+    async fn call<T: DeserializeOwned>(&self, node: NodeId, question: &Question, within: Duration) -> Result<T> {
         let Place { members, transport, .. } = &self.place;
         let (address, question) = (members.address(node)?, wire::encode(question)?);
         wire::decode(&transport.ask(&address, Service::Timestamps, question, within).await?)
     }
 }
 
-/// Gives a restored store another number, so that it serves no timestamps: it has forgotten how far it had counted.
+impl Nodes for ClusterTimestamps {
+    async fn ask<T: DeserializeOwned>(&self, node: NodeId, question: Question) -> Result<T> {
+        match node == self.place.members.me().node {
+            true => wire::decode(&self.answer(node, wire::encode(&question)?).await?),
+            false => self.call(node, &question, RPC_TIMEOUT).await,
+        }
+    }
+}
+
+/// Gives a restored store another number, which ends its part in the current generation: it has forgotten its clock.
 pub(crate) async fn retire(records: &Records) -> Result<()> {
     records.write(STORE, &rand::random::<u64>()).await
 }
 
-/// Has a node begin as soon as it can: others may need it as a server.
 async fn follow(this: Weak<ClusterTimestamps>) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(this) = this.upgrade() else { return };
-        if this.begun.initialized() {
-            return;
-        }
-        let Place { consensus, coordination, .. } = &this.place;
-        let can_choose = || coordination.holds().is_some() && consensus.voters().len() >= ENOUGH;
-        if (consensus.value(SERVERS).is_some() || can_choose())
-            && let Err(error) = this.timestamps().await
-        {
-            tracing::debug!(%error, "this node gives no timestamps yet");
+        if let Err(error) = this.check().await {
+            tracing::debug!(%error, "could not update the timestamp servers");
         }
     }
 }
@@ -244,16 +229,32 @@ async fn follow(this: Weak<ClusterTimestamps>) {
 #[async_trait]
 impl Answerer for ClusterTimestamps {
     async fn answer(&self, _from: NodeId, question: Bytes) -> Result<Bytes> {
+        let first = Generation::FIRST.number;
         match wire::decode(&question)? {
-            Question::Tick { lanes, request } => self.timestamps().await?.tick(&lanes, request).await,
+            Question::Tick { lanes, request } => self.at_least(first).await?.tick(first, &lanes, request).await,
+            Question::TickIn { generation, lanes, request } => {
+                self.at_least(generation).await?.tick(generation, &lanes, request).await
+            }
             Question::Store => wire::encode(&self.store),
-            Question::Servers => wire::encode(&self.choose().await?),
+            Question::Servers => match self.choose(None).await? {
+                Choice { generation: Generation::FIRST, servers } => wire::encode(&servers),
+                _ => Err(Error::new(ErrorKind::SiteUnavailable, "the timestamp servers have changed")
+                    .hint("Try again when this node has caught up with the cluster.")),
+            },
+            Question::SupportsGenerations => wire::encode(&()),
+            Question::Seal { generation } => {
+                wire::encode(&self.at_least(generation).await?.server_of(generation)?.seal().await?)
+            }
+            Question::Replace { generation } => {
+                self.adopt(self.choose(Some(generation)).await?)?;
+                wire::encode(&())
+            }
         }
     }
 }
 
 impl fmt::Debug for ClusterTimestamps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClusterTimestamps").field("begun", &self.begun.get()).finish_non_exhaustive()
+        f.debug_struct("ClusterTimestamps").field("current", &*self.current.borrow()).finish_non_exhaustive()
     }
 }

@@ -2,14 +2,13 @@
 //!
 //! # Which nodes are servers
 //!
-//! The guarantees rest on a fixed set: a server's number means one server for ever, and their number does not change. So the [`Lanes`] are agreed upon once,
-//! and kept with what all nodes agree on ([`ClusterTimestamps`]); nodes that vote later do not become servers. Each server keeps the lanes with its limit and
-//! is not opened with others, and each question names them, so a node that was told wrong gets no timestamps instead of wrong ones.
-//!
-//! A server that has lost its disk must not come back, and does not, even if its node does (`cluster.rs`).
+//! The protocol needs a fixed set of servers, the [`Lanes`]. Each server stores the lanes with its limit and each
+//! request names them, so a misinformed node gets no timestamps instead of wrong ones. To change the set, the
+//! coordinator ends one generation of the protocol and starts the next (`choice.rs`).
 //!
 //! Invariant: no reply leaves a node before a limit above it is durable there.
 
+mod choice;
 mod client;
 mod cluster;
 mod server;
@@ -33,7 +32,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Which node is which timestamp server: fixed for the life of a cluster.
+/// Which node is which timestamp server: fixed for a generation.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Lanes(Vec<NodeId>);
 
@@ -68,15 +67,35 @@ impl Lanes {
     }
 }
 
+/// One run of the protocol, with its own servers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct Generation {
+    number: u64,
+    /// All its timestamps are above this one, and none of an earlier generation is.
+    floor: Timestamp,
+}
+
+impl Generation {
+    const FIRST: Generation = Generation { number: 0, floor: Timestamp(0) };
+}
+
 /// What is asked by [`Service::Timestamps`].
 #[derive(Serialize, Deserialize)]
 enum Question {
-    /// A request to a server. The answer is a [`Reply`].
+    /// A request to a server of the first generation. The answer is a [`Reply`].
     Tick { lanes: Lanes, request: Request },
     /// Which store has this node? The answer is its number.
     Store,
     /// Which are the servers? The coordinator answers with what was chosen, and chooses if nobody has.
     Servers,
+    /// A request to a server of a later generation. The answer is a [`Reply`].
+    TickIn { generation: u64, lanes: Lanes, request: Request },
+    /// Fails at a node whose release knows only the first generation.
+    SupportsGenerations,
+    /// Stops a server for good. The answer is a timestamp that none of its replies exceeds.
+    Seal { generation: u64 },
+    /// Asks the coordinator to replace this generation, if it is still the current one.
+    Replace { generation: u64 },
 }
 
 /// Unique timestamps in real-time order: one that is drawn after another was received, wherever, is greater.
@@ -97,22 +116,39 @@ impl Timestamps {
         members: Arc<Members>,
         lanes: Lanes,
     ) -> Result<Timestamps> {
-        let servers = lanes.servers()?;
-        let server = lanes.of(members.me().node).map(|id| Server::open(store, &lanes, servers, id)).transpose()?;
-        Timestamps::with(server, options, transport, members, lanes)
+        Timestamps::open(options, Some(store), transport, members, lanes, Generation::FIRST)
     }
 
-    /// With this node's own server, if it has one.
-    fn with(
-        server: Option<Arc<Server>>,
+    /// Without a store, this node only draws timestamps.
+    fn open(
         options: Options,
+        store: Option<&Arc<Store>>,
         transport: Arc<dyn Transport>,
         members: Arc<Members>,
         lanes: Lanes,
+        generation: Generation,
     ) -> Result<Timestamps> {
         let (me, servers) = (members.me(), lanes.servers()?);
-        let way = Arc::new(Way { lanes, server, transport, members, within: options.answer });
+        let server = store.zip(lanes.of(me.node)).map(|(store, id)| Server::open(store, generation, &lanes, id));
+        let server = server.transpose()?;
+        let way = Arc::new(Way { generation, lanes, server, transport, members, within: options.answer });
         Ok(Timestamps { client: Client::begin(me, servers, options, way.clone()), way })
+    }
+
+    fn generation(&self) -> Generation {
+        self.way.generation
+    }
+
+    /// Whether this node is one of the servers, but is sealed or has lost its store.
+    fn has_stopped_serving(&self) -> bool {
+        let Way { lanes, members, server, .. } = &*self.way;
+        lanes.of(members.me().node).is_some() && server.as_ref().is_none_or(|server| server.is_sealed())
+    }
+
+    fn server_of(&self, generation: u64) -> Result<&Server> {
+        self.way.server.as_deref().filter(|_| generation == self.generation().number).ok_or_else(|| {
+            Error::new(ErrorKind::SiteUnavailable, format!("this node serves no timestamps of generation {generation}"))
+        })
     }
 
     /// The next one.
@@ -124,17 +160,13 @@ impl Timestamps {
     }
 
     /// Answers a client that takes these nodes for the servers.
-    async fn tick(&self, lanes: &Lanes, request: Request) -> Result<Bytes> {
+    async fn tick(&self, generation: u64, lanes: &Lanes, request: Request) -> Result<Bytes> {
+        let server = self.server_of(generation)?;
         if *lanes != self.way.lanes {
             let message = format!("the timestamp servers are {:?}, not {:?}", self.way.lanes.0, lanes.0);
             return Err(Error::new(ErrorKind::CantChangeParameter, message)
                 .hint("All nodes of a cluster have to be given the same, in the same order."));
         }
-        let server = self
-            .way
-            .server
-            .as_ref()
-            .ok_or_else(|| Error::unsupported("timestamps from this node are not supported"))?;
         wire::encode(&server.answer(request).await?)
     }
 }
@@ -143,10 +175,8 @@ impl Timestamps {
 impl Answerer for Timestamps {
     async fn answer(&self, _from: NodeId, question: Bytes) -> Result<Bytes> {
         match wire::decode(&question)? {
-            Question::Tick { lanes, request } => self.tick(&lanes, request).await,
-            Question::Store | Question::Servers => {
-                Err(Error::unsupported("choosing timestamp servers is not supported"))
-            }
+            Question::Tick { lanes, request } => self.tick(Generation::FIRST.number, &lanes, request).await,
+            _ => Err(Error::unsupported("choosing timestamp servers is not supported")),
         }
     }
 }
@@ -159,6 +189,7 @@ impl fmt::Debug for Timestamps {
 
 /// The way to the servers, of which this node may be one.
 struct Way {
+    generation: Generation,
     lanes: Lanes,
     server: Option<Arc<Server>>,
     transport: Arc<dyn Transport>,
@@ -173,7 +204,11 @@ impl Way {
             return server.answer(request).await;
         }
         let address = self.members.address(node)?;
-        let question = wire::encode(&Question::Tick { lanes: self.lanes.clone(), request })?;
+        let lanes = self.lanes.clone();
+        let question = wire::encode(&match self.generation {
+            Generation::FIRST => Question::Tick { lanes, request },
+            Generation { number, .. } => Question::TickIn { generation: number, lanes, request },
+        })?;
         wire::decode(&self.transport.ask(&address, Service::Timestamps, question, self.within).await?)
     }
 }

@@ -2,26 +2,24 @@
 //!
 //! Invariant: the limit is written by one task at a time, so a lower one never replaces a higher one.
 
-use super::Lanes;
+use super::{Generation, Lanes};
 use crate::clock::{Alarm, Driver};
 use crate::records::Records;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, Timestamp};
 use atoll_protocol::Time;
 use atoll_protocol::timestamp::server::{Effect, Input, Options};
-use atoll_protocol::timestamp::{self, Reply, Request, ServerId, Servers, SessionId};
+use atoll_protocol::timestamp::{self, Reply, Request, ServerId, SessionId};
 use atoll_storage::Store;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The name of its record.
-const TIMESTAMPS: &str = "timestamps";
-
 /// For how long a request waits for the disk. Its client has asked again by then.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PERSIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Requests that wait, at most.
 const WAITING: usize = 4096;
@@ -36,7 +34,9 @@ struct Kept {
 /// A timestamp server.
 pub(super) struct Server {
     this: Weak<Server>,
+    generation: Generation,
     lanes: Lanes,
+    is_sealed: AtomicBool,
     records: Records,
     alarm: Alarm,
     state: Mutex<State>,
@@ -48,24 +48,39 @@ struct State {
     waiting: VecDeque<(SessionId, oneshot::Sender<Result<Reply>>)>,
 }
 
+/// The name of the record with a server's limit.
+fn limit_record(generation: Generation) -> String {
+    match generation {
+        Generation::FIRST => "timestamps".into(),
+        Generation { number, .. } => format!("timestamps/{number}"),
+    }
+}
+
+/// The name of the record that exists once a server is sealed.
+fn seal_record(generation: Generation) -> String {
+    format!("{}/sealed", limit_record(generation))
+}
+
 impl Server {
-    pub(super) fn open(store: &Arc<Store>, lanes: &Lanes, servers: Servers, id: ServerId) -> Result<Arc<Server>> {
-        let records = Records::open(store)?;
-        let limit = match records.read::<Kept>(TIMESTAMPS)? {
+    pub(super) fn open(store: &Arc<Store>, generation: Generation, lanes: &Lanes, id: ServerId) -> Result<Arc<Server>> {
+        let (records, servers) = (Records::open(store)?, lanes.servers()?);
+        let is_sealed = records.read::<bool>(&seal_record(generation))?.is_some();
+        let limit = match records.read::<Kept>(&limit_record(generation))? {
             Some(kept) if kept.lanes != *lanes => {
                 let message =
                     format!("this node serves timestamps among the nodes {:?}, not {:?}", kept.lanes.0, lanes.0);
-                return Err(Error::new(ErrorKind::CantChangeParameter, message)
-                    .hint("The timestamp servers of a cluster are fixed when it is made."));
+                return Err(Error::new(ErrorKind::CantChangeParameter, message));
             }
             Some(kept) => kept.limit,
-            None => 0,
+            None => servers.clock_at(generation.floor),
         };
         let alarm = Alarm::new();
         let (machine, effects) = timestamp::Server::open(alarm.now(), servers, id, limit, Options::default());
         let server = Arc::new_cyclic(|this| Server {
             this: this.clone(),
+            generation,
             lanes: lanes.clone(),
+            is_sealed: AtomicBool::new(is_sealed),
             records,
             alarm,
             state: Mutex::new(State { machine, waiting: VecDeque::new() }),
@@ -75,7 +90,30 @@ impl Server {
         Ok(server)
     }
 
+    pub(super) fn is_sealed(&self) -> bool {
+        self.is_sealed.load(Ordering::SeqCst)
+    }
+
+    /// Stops replying for good, and returns a timestamp that no reply exceeds.
+    pub(super) async fn seal(&self) -> Result<Timestamp> {
+        self.is_sealed.store(true, Ordering::SeqCst);
+        self.records.write(&seal_record(self.generation), &true).await?;
+        let Some(kept) = self.records.read::<Kept>(&limit_record(self.generation))? else {
+            return Ok(self.generation.floor);
+        };
+        Ok(self.lanes.servers()?.timestamp(ServerId(0), kept.limit + 1))
+    }
+
     pub(super) async fn answer(&self, request: Request) -> Result<Reply> {
+        let reply = self.advance(request).await?;
+        // Checked last: a reply that passes is below a limit that was stored before `seal` reads it.
+        if self.is_sealed() {
+            return Err(Error::new(ErrorKind::SiteUnavailable, "the timestamp servers are being replaced"));
+        }
+        Ok(reply)
+    }
+
+    async fn advance(&self, request: Request) -> Result<Reply> {
         let (sender, reply) = oneshot::channel();
         {
             let mut state = self.state.lock();
@@ -87,7 +125,7 @@ impl Server {
             state.waiting.push_back((request.session, sender));
         }
         self.step(Input::Request(request));
-        match tokio::time::timeout(PATIENCE, reply).await {
+        match tokio::time::timeout(PERSIST_TIMEOUT, reply).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(_)) | Err(_) => {
                 Err(Error::new(ErrorKind::SiteUnavailable, "the limit of timestamps is not durable yet"))
@@ -129,7 +167,8 @@ impl Server {
 
 async fn persist(server: Weak<Server>, limit: u64) {
     let Some(server) = server.upgrade() else { return };
-    let written = server.records.write(TIMESTAMPS, &Kept { lanes: server.lanes.clone(), limit }).await;
+    let kept = Kept { lanes: server.lanes.clone(), limit };
+    let written = server.records.write(&limit_record(server.generation), &kept).await;
     server.step(match written {
         Ok(()) => Input::Persisted(limit),
         Err(error) => {

@@ -1,9 +1,9 @@
-//! The timestamp servers of a cluster are chosen once, whatever becomes of its nodes.
+//! Timestamps stay available, unique and ordered while a cluster grows, shrinks and loses disks.
 
 use super::process::{CLUSTER, Process, address};
 use super::{TestResult, eventually};
 use atoll_adapters::transport::memory::Network;
-use atoll_model::{ErrorKind, NodeId, Result, Timestamp};
+use atoll_model::{NodeId, Result, Timestamp};
 use atoll_peers::consensus::{self, Consensus};
 use atoll_peers::coordinator::{self, Coordination};
 use atoll_peers::timestamps::{ClusterTimestamps, Options, Place};
@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 struct Node {
+    consensus: Arc<Consensus>,
     timestamps: Arc<ClusterTimestamps>,
     process: Process,
 }
@@ -32,7 +33,10 @@ fn start(network: &Network, id: u16, dir: &Path) -> Result<Node> {
         match (consensus.cluster(), id) {
             (Some(_), _) => Ok(()),
             (None, 1) => consensus.found(CLUSTER, vec![]).await,
-            (None, _) => consensus.join(&[address(1), address(2)]).await.map(drop),
+            (None, _) => {
+                let others: Vec<String> = (1..=3).filter(|other| *other != id).map(address).collect();
+                consensus.join(&others).await.map(drop)
+            }
         }
     })?;
     let members = process.members.clone();
@@ -41,11 +45,11 @@ fn start(network: &Network, id: u16, dir: &Path) -> Result<Node> {
         let options = coordinator::Options { lease: Duration::from_millis(600), ..coordinator::Options::default() };
         Coordination::begin(options, consensus.clone(), members.clone())
     };
-    let place = Place { store, transport, consensus, members, coordination };
+    let place = Place { store, transport, consensus: consensus.clone(), members, coordination };
     let options = Options { timeout: Duration::from_secs(1), ..Options::default() };
     let timestamps = handle.block_on(ClusterTimestamps::begin(options, place))?;
     process.answers(Service::Timestamps, timestamps.clone());
-    Ok(Node { timestamps, process })
+    Ok(Node { consensus, timestamps, process })
 }
 
 impl Node {
@@ -62,10 +66,17 @@ impl Node {
         })?;
         Ok(drawn)
     }
+
+    /// Waits until this node's replica has another choice of servers than `before`.
+    fn wait_for_other_servers(&self, before: Option<&[u8]>) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
+        let current = || self.consensus.value(b"timestamps/generation");
+        eventually("the servers are replaced", || current().as_deref() != before)?;
+        Ok(current().unwrap_or_default())
+    }
 }
 
 #[test]
-fn the_first_three_voters_are_servers_and_one_can_be_spared() -> TestResult {
+fn servers_that_lose_their_disks_one_after_the_other_serve_again() -> TestResult {
     let (network, dir, lost) = (Network::default(), tempfile::tempdir()?, tempfile::tempdir()?);
     let one = start(&network, 1, dir.path())?;
     let two = start(&network, 2, dir.path())?;
@@ -79,28 +90,48 @@ fn the_first_three_voters_are_servers_and_one_can_be_spared() -> TestResult {
     drop(three);
     let three = start(&network, 3, lost.path())?;
     drawn.extend(three.draws("a node without its disk draws")?);
+    let second = one.wait_for_other_servers(None)?;
+    drawn.extend(two.draws("the second generation serves")?);
+    drop(two);
+    drawn.extend(one.draws("the node with the new disk serves")?);
+    let two = start(&network, 2, lost.path())?;
+    two.wait_for_other_servers(None)?;
+    one.wait_for_other_servers(Some(&second))?;
     drop(one);
-    // And it serves none.
-    assert_eq!(two.draw(1).map_err(|error| error.kind()), Err(ErrorKind::SiteUnavailable));
-    let _one = start(&network, 1, dir.path())?;
-    drawn.extend(two.draws("two of the old servers are there")?);
+    drawn.extend(two.draws("the two new disks are enough")?);
     assert!(drawn.is_sorted_by(|a, b| a < b), "{drawn:?}");
+    assert!(drawn.iter().all(|drawn| drawn.0 < 1 << 32), "each floor was known exactly: {drawn:?}");
     Ok(())
 }
 
 #[test]
-fn a_node_that_is_asked_while_it_is_alone_stays_the_only_server() -> TestResult {
+fn a_cluster_that_grows_to_three_nodes_can_spare_its_first_server() -> TestResult {
     let (network, dir) = (Network::default(), tempfile::tempdir()?);
     let one = start(&network, 1, dir.path())?;
     let mut drawn = one.draws("one node is enough")?;
     let others = [start(&network, 2, dir.path())?, start(&network, 3, dir.path())?];
     for other in &others {
         drawn.extend(other.draws("others draw")?);
+        drawn.extend(one.draws("the first draws")?);
     }
+    others[0].wait_for_other_servers(None)?;
     drop(one);
-    assert_eq!(others[0].draw(1).map_err(|error| error.kind()), Err(ErrorKind::SiteUnavailable));
-    let _one = start(&network, 1, dir.path())?;
-    drawn.extend(others[1].draws("it goes on where it was")?);
+    drawn.extend(others[0].draws("the others serve")?);
+    assert!(drawn.is_sorted_by(|a, b| a < b), "{drawn:?}");
+    Ok(())
+}
+
+#[test]
+fn timestamps_go_on_after_the_only_server_is_removed() -> TestResult {
+    let (network, dir) = (Network::default(), tempfile::tempdir()?);
+    let one = start(&network, 1, dir.path())?;
+    let mut drawn = one.draws("one node is enough")?;
+    let two = start(&network, 2, dir.path())?;
+    drawn.extend(two.draws("the second node draws")?);
+    two.process.handle().block_on(two.consensus.remove(NodeId(1)))?;
+    eventually("the first node is removed", || two.consensus.members().len() == 1)?;
+    drop(one);
+    drawn.extend(two.draws("the second node serves")?);
     assert!(drawn.is_sorted_by(|a, b| a < b), "{drawn:?}");
     Ok(())
 }

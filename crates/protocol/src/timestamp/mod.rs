@@ -40,7 +40,7 @@
 //!
 //! 1. [`server::Input::Persisted`] is said when the limit survives a crash, and a server starts with what it last said so of, or more. A server
 //!    that has lost its disk must not come back: one with amnesia breaks the order.
-//! 2. A server's number means one server, for ever; N does not change.
+//! 2. A server's number always means the same server, and N does not change. Other servers need a new run of the protocol.
 //! 3. No [`Incarnation`] is used twice.
 //!
 //! Only the order of timestamps has meaning. Where other timestamps came before the first of these, [`Servers::clock_at`] is the limit that a server

@@ -1,0 +1,167 @@
+//! The choice of a cluster's timestamp servers, which the coordinator makes and all nodes read from their replicas.
+//!
+//! The first choice is made as soon as there are [`ENOUGH`] voters, or earlier if a client wants a timestamp. It is
+//! replaced by the next *generation* when one of its servers has lost its store or left the cluster, or when the
+//! cluster has grown to [`ENOUGH`] voters. The coordinator first *seals* a majority of the old servers: each durably
+//! stops replying and reports its limit. The new generation starts above those limits.
+//!
+//! Invariant: timestamps stay unique and ordered across generations. Every old session that ends has replies at or
+//! above its result from a majority, which includes a sealed server, so its result is below the new floor. No old
+//! session that begins after the seal finds a majority.
+
+use super::{Generation, Lanes, Place, Question};
+use crate::consensus::{Consensus, Registry};
+use crate::wire;
+use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
+use atoll_ports::site::BranchOptions;
+use futures::future::{join_all, try_join_all};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The smallest number of servers of which one may be down.
+pub(super) const ENOUGH: usize = 3;
+
+/// How far a generation skips ahead if most of the old servers are gone, so that their clocks are unknown. Three
+/// servers count that far in three years at a million timestamps a second.
+const SKIP: u64 = 1 << 48;
+
+/// The key of the first generation's [`Chosen`] among the coordinator's values.
+const FIRST: &[u8] = b"timestamps";
+
+/// The key of the current [`Choice`], once the first has been replaced.
+const LATER: &[u8] = b"timestamps/generation";
+
+/// A set of servers. A server is a node with a particular store: with another, it has forgotten its clock.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Chosen {
+    pub(super) lanes: Lanes,
+    /// The random numbers that identify the stores of all nodes that answered.
+    pub(super) stores: BTreeMap<NodeId, u64>,
+}
+
+/// The servers of one generation.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Choice {
+    pub(super) generation: Generation,
+    pub(super) servers: Chosen,
+}
+
+impl Choice {
+    pub(super) fn first(servers: Chosen) -> Choice {
+        Choice { generation: Generation::FIRST, servers }
+    }
+
+    /// Reads the current choice from the coordinator's values.
+    pub(super) fn read(value: impl Fn(&[u8]) -> Result<Option<Vec<u8>>>) -> Result<Option<Choice>> {
+        match value(LATER)? {
+            Some(later) => wire::decode(&later).map(Some),
+            None => value(FIRST)?.map(|first| wire::decode(&first).map(Choice::first)).transpose(),
+        }
+    }
+
+    fn key_and_value(&self) -> Result<(&'static [u8], Vec<u8>)> {
+        Ok(match self.generation == Generation::FIRST {
+            true => (FIRST, wire::encode(&self.servers)?.to_vec()),
+            false => (LATER, wire::encode(self)?.to_vec()),
+        })
+    }
+
+    /// Whether the cluster's membership calls for other servers.
+    pub(super) fn is_outdated(&self, consensus: &Consensus) -> bool {
+        let lanes = &self.servers.lanes.0;
+        let has_grown = lanes.len() < ENOUGH && consensus.voters().len() >= ENOUGH;
+        has_grown || lanes.iter().any(|node| consensus.address(*node).is_none())
+    }
+}
+
+/// Sends a question to a node, which may be this one.
+pub(super) trait Nodes {
+    async fn ask<T: DeserializeOwned>(&self, node: NodeId, question: Question) -> Result<T>;
+}
+
+/// Makes choices at the coordinator. Only one may be under way.
+pub(super) struct Chooser<'a, N> {
+    pub(super) place: &'a Place,
+    pub(super) nodes: &'a N,
+}
+
+impl<N: Nodes> Chooser<'_, N> {
+    /// Returns the current choice. Makes a new one first if there is none, or if its generation is `replace`.
+    pub(super) async fn choose(&self, replace: Option<u64>) -> Result<Choice> {
+        let Place { consensus, coordination, .. } = self.place;
+        let epoch = coordination.holds().ok_or_else(|| {
+            let message = "the timestamp servers are not chosen yet, and this node does not coordinate the cluster";
+            Error::new(ErrorKind::SiteUnavailable, message).hint("Try again in a moment.")
+        })?;
+        let branch = consensus.home(epoch, Consensus::draw_run()).begin(BranchOptions::default()).await?;
+        let values = || branch.meta().ok_or_else(|| Error::internal("the coordinator has no values of its own"));
+        let choice = match Choice::read(|key| values()?.get(key))? {
+            None => Choice::first(self.candidates().await?),
+            Some(old) if replace == Some(old.generation.number) => self.successor(&old).await?,
+            Some(current) => return Ok(current),
+        };
+        let (key, value) = choice.key_and_value()?;
+        values()?.put(key, Some(value));
+        branch.commit().await?;
+        let (servers, generation) = (&choice.servers.lanes.0, choice.generation.number);
+        tracing::info!(?servers, generation, "chose the timestamp servers of this cluster");
+        Ok(choice)
+    }
+
+    /// The voters that answer.
+    async fn candidates(&self) -> Result<Chosen> {
+        let voters = self.place.consensus.voters();
+        let store_of = async |node: &NodeId| Some((*node, self.nodes.ask(*node, Question::Store).await.ok()?));
+        let stores: BTreeMap<NodeId, u64> = join_all(voters.iter().map(store_of)).await.into_iter().flatten().collect();
+        let needed = voters.len().min(ENOUGH);
+        if stores.len() < needed {
+            let message = format!(
+                "only {} of {} nodes answer, but {needed} are needed as timestamp servers",
+                stores.len(),
+                voters.len()
+            );
+            return Err(Error::new(ErrorKind::SiteUnavailable, message).hint("Start the nodes that are down."));
+        }
+        Ok(Chosen { lanes: Lanes::among(stores.keys().copied())?, stores })
+    }
+
+    async fn successor(&self, old: &Choice) -> Result<Choice> {
+        let servers = self.candidates().await?;
+        // During a rolling upgrade, a node of an earlier release would be left without timestamps.
+        try_join_all(servers.stores.keys().map(|node| self.nodes.ask::<()>(*node, Question::SupportsGenerations)))
+            .await?;
+        let floor = self.seal(old, &servers).await?;
+        Ok(Choice { generation: Generation { number: old.generation.number + 1, floor }, servers })
+    }
+
+    /// Ends a generation, and returns an upper bound of its timestamps.
+    async fn seal(&self, old: &Choice, new: &Chosen) -> Result<Timestamp> {
+        let Chosen { lanes, stores } = &old.servers;
+        let is_gone = |node: &NodeId| {
+            let has_other_store = new.stores.get(node).is_some_and(|store| stores.get(node) != Some(store));
+            has_other_store || self.place.consensus.address(*node).is_none()
+        };
+        let remaining: Vec<NodeId> = lanes.0.iter().copied().filter(|node| !is_gone(node)).collect();
+        let quorum = lanes.servers()?.quorum();
+        let needed = quorum.min(remaining.len());
+        let too_few = || {
+            let message = format!("{needed} of the timestamp servers {remaining:?} must answer to replace them");
+            Error::new(ErrorKind::SiteUnavailable, message).hint("Start the nodes that are down, or remove them.")
+        };
+        if remaining.iter().filter(|node| new.stores.contains_key(node)).count() < needed {
+            return Err(too_few());
+        }
+        // A removed server that still runs is sealed too, but nothing waits for one that does not.
+        let question = || Question::Seal { generation: old.generation.number };
+        let seal = async |node: &NodeId| Some((*node, self.nodes.ask(*node, question()).await.ok()?));
+        let bounds: BTreeMap<NodeId, Timestamp> =
+            join_all(lanes.0.iter().map(seal)).await.into_iter().flatten().collect();
+        if bounds.len() < quorum && !remaining.iter().all(|node| bounds.contains_key(node)) {
+            return Err(too_few());
+        }
+        let skip = if bounds.len() < quorum { SKIP } else { 0 };
+        let highest = bounds.into_values().fold(old.generation.floor, Timestamp::max);
+        Ok(Timestamp(highest.0.saturating_add(skip)))
+    }
+}
