@@ -1,6 +1,6 @@
 //! Requests to one HTTP server, over TLS where its URL says so. Each has a connection of its own.
 
-use crate::tls;
+use atoll_tls as tls;
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::body::Incoming;

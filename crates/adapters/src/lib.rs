@@ -10,5 +10,4 @@ pub mod objects;
 mod redis;
 pub mod services;
 pub mod site;
-pub mod tls;
 pub mod transport;

@@ -4,15 +4,13 @@
 //! subcommands (`sql`, `load`, `bench`, and the demo's own queries) speak the PostgreSQL protocol like any other client.
 
 mod application;
-mod bench;
+mod build_info;
 mod cert;
-mod client;
 mod clock;
 mod cluster;
 mod config;
 mod demo;
 mod directory;
-mod free_port;
 mod gauges;
 mod load;
 mod logging;
@@ -24,7 +22,6 @@ mod serve;
 mod serve_args;
 mod sql;
 mod status;
-mod term;
 mod txn;
 mod units;
 mod verify;
@@ -33,6 +30,7 @@ mod wiring;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
+use atoll_cli::{client, free_port, term};
 use atoll_ports::session::STACK_BYTES;
 use clap::{Parser, Subcommand};
 
@@ -43,7 +41,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Parser)]
 #[command(
     name = "atoll",
-    version,
+    version = build_info::VERSION,
     about = "One database out of many sites, behind the PostgreSQL protocol.",
     after_help = "Examples:\n  \
         atoll demo                          start three sites, load the news data, show queries, stay up\n  \
@@ -140,7 +138,7 @@ enum Command {
         atoll bench all > figures.md\n  \
         atoll bench tpch --tpch-scale 1 --rounds 5\n\n\
         Needs PostgreSQL's programs (postgres, initdb, pgbench) and a release build.")]
-    Bench(Box<bench::BenchArgs>),
+    Bench(Box<atoll_bench::BenchArgs>),
     /// Show the configuration
     #[command(after_help = "Examples:\n  \
         atoll config --example > atoll.toml          a commented file with every default\n  \
@@ -183,7 +181,10 @@ fn main() -> ExitCode {
             Command::Status(args) => status::run(*args).await,
             Command::Cert(args) => cert::run(&args),
             Command::Verify(args) => verify::run(*args).await,
-            Command::Bench(args) => bench::run(*args).await,
+            Command::Bench(args) => {
+                let host = atoll_bench::Host { is_optimized: build_info::IS_OPTIMIZED, memory: memory::share(1).0 };
+                atoll_bench::run(*args, host).await
+            }
             Command::Config(args) => show_config(*args),
         }
     });

@@ -14,9 +14,9 @@
 //! | `select` | queries as SELECT statements |
 //! | `clock`, `statistics` | what servers do not tell, or not at once |
 
-use crate::tls;
 use atoll_model::{Error, Result, Site as Definition, SiteEngine};
 use atoll_ports::site::{ParticipantId, Site};
+use atoll_tls as tls;
 use std::sync::Arc;
 
 mod batcher;

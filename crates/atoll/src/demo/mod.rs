@@ -4,8 +4,7 @@
 //! The demo is a client like any other: it makes the schema with SQL, loads through COPY, and asks over the wire.
 
 mod copies;
-pub mod news;
-pub mod nodes;
+mod nodes;
 
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -14,20 +13,20 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use atoll_cli::news::{self, Scale, Table};
 use clap::Args;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::client::{Client, ClientError, QueryResult, Target};
 use crate::config::{ConfigError, LogConfig, ServeConfig};
-use crate::load::pipeline::{Counters, LoadError, Loader, Reject, RejectSink};
+use crate::load::pipeline::{Batch, Counters, LoadError, Loader, Reject, RejectSink};
 use crate::load::progress::{Measure, Progress};
 use crate::placement::{self, Placement, SiteArg, SiteError};
 use crate::serve::StopSignals;
 use crate::sql::{Format, Piece, Printer, Splitter, Style};
 use crate::wiring::{self, RunningServer, StartError};
 use crate::{logging, memory, serve, term};
-use news::{Scale, Table};
 use nodes::{NodeError, Nodes};
 
 const SCHEMA: &str = include_str!("news/schema.sql");
@@ -314,7 +313,8 @@ pub async fn copy_table(
     let (sender, receiver) = mpsc::channel(jobs);
     let stop = counters.clone();
     let generator = tokio::task::spawn_blocking(move || {
-        for batch in table.batches(scale) {
+        for news::Batch { data, ends, lines } in table.batches(scale) {
+            let batch = Batch { statement: table.copy_statement(), data, ends, lines, raw: None };
             let stopped = stop.stop.load(std::sync::atomic::Ordering::Acquire);
             if stopped || sender.blocking_send(batch).is_err() {
                 return;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use super::pipeline::{Batch, Fate, LoadError, Part};
 use super::*;
-use crate::bench::Server;
+use atoll_bench::Server;
 use clap::Parser;
 
 #[derive(Parser)]

@@ -4,8 +4,8 @@
 //! say nothing of the URL's text.
 
 use crate::site::limits::{Limits, invalid};
-use crate::tls;
 use atoll_model::{Result, Site};
+use atoll_tls as tls;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Encrypted connections for the driver.
 
-use crate::tls::Options;
+use atoll_tls::Options;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;

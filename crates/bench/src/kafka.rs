@@ -1,0 +1,142 @@
+//! A consumer of a topic at Kafka that writes into a table at PostgreSQL, beside one that is written by hand with librdkafka and COPY.
+//!
+//! Invariant: both read the same topic, filled beforehand at librdkafka's mock cluster, in batches of the same size, and commit their offsets
+//! with their rows.
+
+use std::fmt::Write as _;
+use std::time::{Duration, Instant};
+
+use atoll_cli::client::Client;
+use atoll_cli::term;
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::error::KafkaError;
+use rdkafka::mocking::MockCluster;
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
+use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
+
+use super::BenchError;
+use super::events::number;
+use super::pgbench::Options;
+use super::report::{Table, median, ratio};
+use super::servers::{Server, processor_seconds};
+
+const EVENTS: u64 = 1_000_000;
+
+/// The mock cluster keeps 5 MB of each.
+const PARTITIONS: i32 = 8;
+
+const BATCH: u64 = 10_000;
+
+const COLUMNS: &str = "(n bigint PRIMARY KEY, author text, content text)";
+
+#[derive(serde::Deserialize)]
+struct Event<'a> {
+    n: u64,
+    author: &'a str,
+    content: &'a str,
+}
+
+impl From<KafkaError> for BenchError {
+    fn from(error: KafkaError) -> Self {
+        BenchError::Wrong(error.to_string())
+    }
+}
+
+/// Runs it.
+pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
+    let kafka = MockCluster::new(1)?;
+    kafka.create_topic("posts", PARTITIONS, 1)?;
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", kafka.bootstrap_servers());
+    fill(&config)?;
+    let (atoll, postgres) =
+        (Server::atoll().await?, Server::postgres(Some(options.bin), &["max_prepared_transactions=16"]).await?);
+    let (mut ours, mut theirs) = (atoll.target.connect().await?, postgres.target.connect().await?);
+    ours.query(&format!("CREATE SITE bus ENGINE kafka OPTIONS (url 'kafka://{}')", kafka.bootstrap_servers())).await?;
+    ours.query(&format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", postgres.url("postgres"))).await?;
+    ours.query("CREATE TOPIC posts (n bigint, author text, content text) TABLESPACE bus").await?;
+    let (mut seconds, mut processor) = ([vec![], vec![]], [vec![], vec![]]);
+    for round in 0..options.rounds {
+        term::say(format_args!("kafka: round {} of {}", round + 1, options.rounds));
+        for (at, process) in [atoll.process(), Some(std::process::id())].into_iter().enumerate() {
+            theirs.query("CHECKPOINT").await?;
+            let client = if at == 0 { &mut ours } else { &mut theirs };
+            let (began, used) = (Instant::now(), processor_seconds(process));
+            if at == 0 {
+                by_atoll(client).await?
+            } else {
+                by_hand(&config, client).await?
+            }
+            seconds[at].push(began.elapsed().as_secs_f64());
+            processor[at].push(processor_seconds(process) - used);
+            if number(client, "SELECT count(*) FROM done").await? != EVENTS {
+                return Err(BenchError::Wrong("events are missing".into()));
+            }
+            client.query("DROP TABLE IF EXISTS done, offsets CASCADE").await?;
+        }
+    }
+    let title = format!("Kafka: {} events that wait, into a table at PostgreSQL", term::thousands(EVENTS));
+    let mut table = Table::new(title, &["consumer", "events/s", "ratio", "its processor seconds"]);
+    let rate = |at: usize| EVENTS as f64 / median(&seconds[at]);
+    for (at, name) in ["Atoll", "by hand: librdkafka and COPY"].into_iter().enumerate() {
+        let used = format!("{:.2}", median(&processor[at]));
+        table.row([name.to_owned(), term::thousands(rate(at) as u64), ratio(rate(at), rate(1)), used]);
+    }
+    table.note(format!(
+        "Median of {} rounds, in turn. The broker is librdkafka's mock cluster, in the process of the second.",
+        options.rounds
+    ));
+    Ok(table)
+}
+
+fn fill(config: &ClientConfig) -> Result<(), KafkaError> {
+    let producer: BaseProducer = config.clone().set("compression.type", "lz4").create()?;
+    for n in 0..EVENTS {
+        let event = format!(r#"{{"n":{n},"author":"user {}","content":"Hello World, for the {n}th time!"}}"#, n % 1000);
+        let record = BaseRecord::<(), _>::to("posts").partition(n as i32 % PARTITIONS).payload(&event);
+        producer.send(record).map_err(|(error, _)| error)?;
+        if (n + 1) % (5 * BATCH) == 0 {
+            producer.flush(Duration::from_secs(60))?;
+        }
+    }
+    Ok(())
+}
+
+async fn by_atoll(client: &mut Client) -> Result<(), BenchError> {
+    client.query(&format!("CREATE TABLE done {COLUMNS} WITH (fragments = 1) TABLESPACE pg")).await?;
+    client.query("CREATE CONSUMER done ON posts AS INSERT INTO done SELECT n, author, content FROM posts").await?;
+    while number(client, "SELECT coalesce(sum(next_offset), 0) FROM atoll.waiting_done").await? < EVENTS {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    Ok(())
+}
+
+async fn by_hand(config: &ClientConfig, client: &mut Client) -> Result<(), BenchError> {
+    client
+        .query(&format!("CREATE TABLE done {COLUMNS}; CREATE TABLE offsets AS SELECT '{{}}'::bigint[] AS next"))
+        .await?;
+    let mut config = config.clone();
+    config.set("group.id", "bench").set("enable.auto.commit", "false").set("fetch.queue.backoff.ms", "10");
+    let consumer: BaseConsumer = config.create()?;
+    let mut partitions = TopicPartitionList::new();
+    (0..PARTITIONS).try_for_each(|partition| partitions.add_partition_offset("posts", partition, Offset::Offset(0)))?;
+    consumer.assign(&partitions)?;
+    let (mut offsets, mut lines) = ([0; PARTITIONS as usize], String::new());
+    for _ in 0..EVENTS / BATCH {
+        lines.clear();
+        for message in consumer.iter().take(BATCH as usize) {
+            let message = message?;
+            let event = serde_json::from_slice(message.payload().unwrap_or_default());
+            let Event { n, author, content } = event.map_err(|error| BenchError::Wrong(error.to_string()))?;
+            // Writing to a string does not fail.
+            let _ = writeln!(lines, "{n}\t{author}\t{content}");
+            offsets[message.partition() as usize] = message.offset() + 1;
+        }
+        client.query("BEGIN").await?;
+        client.copy_start("COPY done FROM STDIN").await?;
+        client.copy_data(lines.as_bytes()).await?;
+        client.copy_end().await?;
+        client.query(&format!("UPDATE offsets SET next = ARRAY{offsets:?}; COMMIT")).await?;
+    }
+    Ok(())
+}

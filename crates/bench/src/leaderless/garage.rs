@@ -1,0 +1,138 @@
+//! Three nodes of Garage, whose K2V is a leaderless store of keys and values.
+//!
+//! Invariant: each node has a copy of everything, and flushes each commit once (`metadata_fsync`, with LMDB), as Atoll's nodes do.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use atoll_cli::free_port::free_port;
+use tempfile::TempDir;
+
+use super::k2v::{BUCKET, Client, Key, REGION};
+use crate::servers::Process;
+use crate::three::until;
+use crate::{BenchError, wrong};
+
+/// Garage's program.
+pub struct Program {
+    path: PathBuf,
+}
+
+impl Program {
+    /// `None`: there is no such program.
+    pub fn find(path: &Path) -> Result<Option<Program>, BenchError> {
+        match Command::new(path).arg("--version").output() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error.into()),
+            Ok(said) if String::from_utf8_lossy(&said.stdout).contains("k2v") => {
+                Ok(Some(Program { path: path.into() }))
+            }
+            Ok(_) => Err(wrong(format!("{} is built without K2V", path.display()))),
+        }
+    }
+
+    fn command(&self, configuration: &Path) -> Command {
+        let mut command = Command::new(&self.path);
+        // Variables would override the file, and name other servers than these.
+        command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        command.env("RUST_LOG", "error").arg("-c").arg(configuration);
+        command
+    }
+}
+
+/// One node.
+pub struct Node {
+    configuration: PathBuf,
+    port: u16,
+    pub process: Process,
+}
+
+/// The cluster.
+pub struct Garage<'a> {
+    program: &'a Program,
+    key: Key,
+    pub nodes: Vec<Node>,
+}
+
+fn random_digits(count: usize) -> String {
+    (0..count).map(|_| format!("{:x}", rand::random::<u8>() % 16)).collect()
+}
+
+impl<'a> Garage<'a> {
+    /// Starts one in which a write waits for one copy or for two, and a read for one.
+    pub async fn start(program: &'a Program, write_quorum: u8) -> Result<Self, BenchError> {
+        let (mode, secret) = (if write_quorum == 1 { "dangerous" } else { "degraded" }, random_digits(64));
+        let key = Key { id: format!("GK{}", random_digits(24)), secret: random_digits(64) };
+        let mut garage = Garage { program, key, nodes: vec![] };
+        for _ in 0..3 {
+            let (data, peers, port) = (TempDir::with_prefix("atoll-bench-garage-")?, free_port()?, free_port()?);
+            let (configuration, directory) = (data.path().join("garage.toml"), data.path().display());
+            let text = format!(
+                "metadata_dir = '{directory}/meta'\ndata_dir = '{directory}/data'\ndb_engine = 'lmdb'\nmetadata_fsync = true\n\
+                 replication_factor = 3\nconsistency_mode = '{mode}'\nrpc_secret = '{secret}'\n\
+                 rpc_bind_addr = '127.0.0.1:{peers}'\nrpc_public_addr = '127.0.0.1:{peers}'\n\
+                 [s3_api]\ns3_region = '{REGION}'\n[k2v_api]\napi_bind_addr = '127.0.0.1:{port}'\n"
+            );
+            std::fs::write(&configuration, text)?;
+            let mut command = program.command(&configuration);
+            command.arg("server").stderr(Stdio::null());
+            garage.nodes.push(Node { configuration, port, process: Process::start(command, "-KILL", data)? });
+        }
+        for at in 0..garage.nodes.len() {
+            until(async || garage.tell(at, "status").await).await?;
+            let address = garage.tell(at, "node id --quiet").await?;
+            if at > 0 {
+                garage.tell(0, &format!("node connect {address}")).await?;
+            }
+            let id = address.split('@').next().unwrap_or_default();
+            until(async || garage.tell(0, &format!("layout assign --zone z{at} --capacity 1G {id}")).await).await?;
+        }
+        let Key { id, secret } = &garage.key;
+        for order in [
+            "layout apply --version 1".to_owned(),
+            format!("bucket create {BUCKET}"),
+            format!("key import --yes {id} {secret}"),
+            format!("bucket allow --read --write {BUCKET} --key {id}"),
+        ] {
+            until(async || garage.tell(0, &order).await).await?;
+        }
+        Ok(garage)
+    }
+
+    /// Has the program give a node an order: what it prints.
+    async fn tell(&self, at: usize, order: &str) -> Result<String, BenchError> {
+        let mut command = tokio::process::Command::from(self.program.command(&self.nodes[at].configuration));
+        let output = command.args(order.split_whitespace()).output().await?;
+        if output.status.success() {
+            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+        }
+        Err(BenchError::Program {
+            program: "garage".into(),
+            output: String::from_utf8_lossy(&output.stderr).into_owned(),
+        })
+    }
+
+    /// Has the others bring the third node up to date now, and not at their next periodic comparison. Once only.
+    pub async fn repair(&self) -> Result<(), BenchError> {
+        // A node that has lived so briefly may not have stored who the others are.
+        let address = self.tell(2, "node id --quiet").await?;
+        for at in [0, 1] {
+            self.tell(at, &format!("node connect {address}")).await?;
+        }
+        // `repair tables` leaves K2V out; a new version of the same layout has all tables compared.
+        self.tell(0, "layout apply --version 2").await.map(drop)
+    }
+
+    /// How many items a node itself has.
+    pub async fn items(&self, at: usize) -> Result<usize, BenchError> {
+        let statistics = self.tell(at, "stats").await?;
+        let items = statistics.split_whitespace().skip_while(|word| *word != "k2v_item").nth(1);
+        items.and_then(|count| count.parse().ok()).ok_or_else(|| wrong(format!("no items in {statistics}")))
+    }
+
+    /// A connection to the first node.
+    pub async fn connect(&self) -> Result<Client, BenchError> {
+        Client::connect(self.nodes[0].port, self.key.clone()).await
+    }
+}

@@ -1,0 +1,118 @@
+//! Keys and values at a table of Atoll or at Garage, so that one loop drives both. Clients come to the first node.
+
+use std::time::{Duration, Instant};
+
+use tokio_postgres::Statement;
+
+use super::garage::Garage;
+use super::{ROWS, catch_up, connect, k2v, random_text, refusal};
+use crate::servers::Server;
+use crate::three::{ask, until};
+use crate::{BenchError, wrong};
+
+/// The bytes of a value.
+pub const VALUE: usize = 200;
+
+/// What takes writes.
+#[derive(Clone, Copy)]
+pub enum Store<'a> {
+    /// The nodes of Atoll, and a table there.
+    Table(&'a [Server], &'a str),
+    Garage(&'a Garage<'a>),
+}
+
+/// What is known of the key that is written.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Write {
+    Insert,
+    Update,
+}
+
+/// One connection.
+pub enum Writer {
+    Sql { client: tokio_postgres::Client, insert: Statement, update: Statement },
+    K2v(k2v::Client),
+}
+
+impl<'a> Store<'a> {
+    /// Makes and fills a table with these options.
+    pub async fn table(nodes: &'a [Server], name: &'a str, options: &str) -> Result<Self, BenchError> {
+        ask(&nodes[0], &format!("CREATE TABLE {name} (id int PRIMARY KEY, value text) WITH ({options})")).await?;
+        let rows: Vec<String> = (0..ROWS).map(|id| format!("({id}, '{}')", random_text(VALUE))).collect();
+        for some in rows.chunks(1000) {
+            ask(&nodes[0], &format!("INSERT INTO {name} VALUES {}", some.join(", "))).await?;
+        }
+        catch_up(&nodes[0]).await?;
+        Ok(Store::Table(nodes, name))
+    }
+
+    /// Fills Garage alike.
+    pub async fn garage(garage: &'a Garage<'a>) -> Result<Self, BenchError> {
+        let mut client = garage.connect().await?;
+        for some in (0..ROWS).collect::<Vec<_>>().chunks(1000) {
+            client.load(some.iter().map(|id| (*id, random_text(VALUE)))).await?;
+        }
+        let store = Store::Garage(garage);
+        store.catch_up().await?;
+        Ok(store)
+    }
+
+    /// Waits until all copies have what the first has; of Garage's it can only be known that they have as many items.
+    pub async fn catch_up(self) -> Result<(), BenchError> {
+        match self {
+            Store::Table(nodes, _) => catch_up(&nodes[0]).await.map(drop),
+            Store::Garage(garage) => {
+                until(async || {
+                    let items = [garage.items(0).await?, garage.items(1).await?, garage.items(2).await?];
+                    if items == [items[0]; 3] {
+                        Ok(())
+                    } else {
+                        Err(wrong(format!("Garage's nodes have {items:?} items")))
+                    }
+                })
+                .await
+            }
+        }
+    }
+
+    /// Those of its nodes.
+    pub fn processes(self) -> Vec<Option<u32>> {
+        match self {
+            Store::Table(nodes, _) => nodes.iter().map(Server::process).collect(),
+            Store::Garage(garage) => garage.nodes.iter().map(|node| Some(node.process.id())).collect(),
+        }
+    }
+
+    pub async fn connect(self) -> Result<Writer, BenchError> {
+        match self {
+            Store::Garage(garage) => garage.connect().await.map(Writer::K2v),
+            Store::Table(nodes, table) => {
+                let client = connect(&nodes[0]).await?;
+                let insert = client.prepare(&format!("INSERT INTO {table} VALUES ($1, $2)")).await.map_err(refusal)?;
+                let update = format!("UPDATE {table} SET value = $2 WHERE id = $1");
+                Ok(Writer::Sql { update: client.prepare(&update).await.map_err(refusal)?, client, insert })
+            }
+        }
+    }
+}
+
+impl Writer {
+    /// Gives a key a new value: how long that took, without the read that Garage needs before an update.
+    pub async fn write(&mut self, write: Write, key: i32) -> Result<Duration, BenchError> {
+        let value = random_text(VALUE);
+        match self {
+            Writer::K2v(client) => {
+                let token = if write == Write::Update { client.token(key).await? } else { None };
+                let sent = Instant::now();
+                client.put(key, value, token).await.map(|()| sent.elapsed())
+            }
+            Writer::Sql { client, insert, update } => {
+                let (statement, sent) = (if write == Write::Update { update } else { insert }, Instant::now());
+                match client.execute(&*statement, &[&key, &value]).await.map_err(refusal)? {
+                    1 => Ok(sent.elapsed()),
+                    count => Err(wrong(format!("a write of the key {key} has changed {count} rows"))),
+                }
+            }
+        }
+    }
+}

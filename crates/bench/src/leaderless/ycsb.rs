@@ -1,0 +1,187 @@
+//! The workloads A, B, C and E of YCSB, with clients at all three nodes.
+//!
+//! (Cooper, Silberstein, Tam, Ramakrishnan, Sears, *Benchmarking Cloud Serving Systems with YCSB*, SoCC 2010.)
+
+use std::sync::atomic::{AtomicI32, Ordering};
+use std::time::{Duration, Instant};
+
+use atoll_cli::term;
+use futures::future::try_join_all;
+use tokio_postgres::Statement;
+
+use super::{COPIES, ROWS, catch_up, connect, random_text, refusal};
+use crate::report::{Table, median, ratio};
+use crate::servers::Server;
+use crate::three::{ask, nodes};
+use crate::{BenchError, wrong};
+
+const CLIENTS: usize = 12;
+/// A row has so many fields, of so many bytes.
+const FIELDS: usize = 10;
+const FIELD: usize = 100;
+/// The rows of a scan, at most.
+const SCAN: i64 = 100;
+
+#[derive(Clone, Copy)]
+enum Operation {
+    Read,
+    Update,
+    Scan,
+    Insert,
+}
+
+/// Its name; what is mostly done; what else, and which share that has.
+type Workload = (&'static str, Operation, Operation, f64);
+
+const WORKLOADS: [Workload; 4] = [
+    ("A, 50 % updates", Operation::Read, Operation::Update, 0.5),
+    ("B, 5 % updates", Operation::Read, Operation::Update, 0.05),
+    ("C, reads", Operation::Read, Operation::Read, 0.0),
+    ("E, scans and 5 % inserts", Operation::Scan, Operation::Insert, 0.05),
+];
+
+/// Each with its options.
+const TABLES: [(&str, &str); 3] = [
+    ("w1r1", "replication = 'leaderless'"),
+    ("w2r2", "replication = 'leaderless', write_quorum = 2, read_quorum = 2"),
+    ("copied", "replication = 'all', read_balance = 'nearest'"),
+];
+
+/// Chooses keys: for each rank, the weight of all up to it.
+struct Keys(Vec<f64>);
+
+impl Keys {
+    /// The key of rank r has the weight 1 / r to the power of `skew`.
+    fn new(skew: f64) -> Keys {
+        let add = |sum: &mut f64, rank: i32| {
+            *sum += f64::from(rank).powf(-skew);
+            Some(*sum)
+        };
+        Keys((1..=ROWS).scan(0.0, add).collect())
+    }
+
+    /// The key at a point from 0 to 1.
+    fn at(&self, point: f64) -> i32 {
+        let weight = point * self.0[self.0.len() - 1];
+        let rank = self.0.partition_point(|sum| *sum < weight) as i32;
+        // A prime, so that the popular keys are not neighbours.
+        rank * 7919 % ROWS
+    }
+}
+
+/// The values of a row's fields, as SQL.
+fn fields() -> String {
+    [(); FIELDS].map(|()| format!("'{}'", random_text(FIELD))).join(", ")
+}
+
+/// One connection, for one table.
+struct Session {
+    client: tokio_postgres::Client,
+    read: Statement,
+    scan: Statement,
+    insert: Statement,
+    /// One for each field.
+    updates: Vec<Statement>,
+}
+
+impl Session {
+    async fn new(node: &Server, table: &str) -> Result<Session, BenchError> {
+        let client = connect(node).await?;
+        let prepare = async |sql: String| client.prepare(&sql).await.map_err(refusal);
+        let update = |field| prepare(format!("UPDATE {table} SET field{field} = $2 WHERE id = $1"));
+        Ok(Session {
+            read: prepare(format!("SELECT * FROM {table} WHERE id = $1")).await?,
+            scan: prepare(format!("SELECT * FROM {table} WHERE id >= $1 ORDER BY id LIMIT $2::bigint")).await?,
+            insert: prepare(format!("INSERT INTO {table} VALUES ($1{})", ", $2".repeat(FIELDS))).await?,
+            updates: try_join_all((0..FIELDS).map(update)).await?,
+            client,
+        })
+    }
+
+    async fn perform(&self, operation: Operation, key: i32) -> Result<(), BenchError> {
+        static NEXT: AtomicI32 = AtomicI32::new(ROWS);
+        let rows = match operation {
+            Operation::Read => self.client.execute(&self.read, &[&key]).await,
+            Operation::Scan => self.client.execute(&self.scan, &[&key, &rand::random_range(1..=SCAN)]).await,
+            Operation::Update => {
+                self.client.execute(&self.updates[rand::random_range(0..FIELDS)], &[&key, &random_text(FIELD)]).await
+            }
+            Operation::Insert => {
+                self.client.execute(&self.insert, &[&NEXT.fetch_add(1, Ordering::Relaxed), &random_text(FIELD)]).await
+            }
+        };
+        if rows.map_err(refusal)? > 0 { Ok(()) } else { Err(wrong(format!("the key {key} is not found"))) }
+    }
+}
+
+/// Has all work for so long: operations a second.
+async fn once(sessions: &[Session], workload: Workload, keys: &Keys, span: Duration) -> Result<f64, BenchError> {
+    let ((_, mostly, other, share), began) = (workload, Instant::now());
+    let work = async |session: &Session| {
+        let mut count = 0.0;
+        while began.elapsed() < span {
+            session.perform(if rand::random_bool(share) { other } else { mostly }, keys.at(rand::random())).await?;
+            count += 1.0;
+        }
+        Ok::<f64, BenchError>(count)
+    };
+    Ok(try_join_all(sessions.iter().map(work)).await?.iter().sum::<f64>() / began.elapsed().as_secs_f64())
+}
+
+/// Runs it.
+pub async fn run(rounds: u32, span: Duration, memory: u64) -> Result<Table, BenchError> {
+    let (nodes, mut sessions) = (nodes(memory).await?, vec![]);
+    let columns = (0..FIELDS).map(|field| format!("field{field} text")).collect::<Vec<_>>().join(", ");
+    let rows: Vec<String> = (0..ROWS).map(|id| format!("({id}, {})", fields())).collect();
+    for (table, options) in TABLES {
+        ask(&nodes[0], &format!("CREATE TABLE {table} (id int PRIMARY KEY, {columns}) WITH ({COPIES}, {options})"))
+            .await?;
+        for some in rows.chunks(500) {
+            ask(&nodes[0], &format!("INSERT INTO {table} VALUES {}", some.join(", "))).await?;
+        }
+        sessions.push(try_join_all(nodes.iter().cycle().take(CLIENTS).map(|node| Session::new(node, table))).await?);
+    }
+    catch_up(&nodes[0]).await?;
+
+    let head = ["workload", "keys", "quorums of 1", "quorums of 2", "replication = 'all'", "1 to 'all'", "2 to 'all'"];
+    let (mut table, mut longest) = (Table::new("YCSB, operations a second", &head), Duration::ZERO);
+    for workload in WORKLOADS {
+        for (distribution, keys) in [("uniform", Keys::new(0.0)), ("zipfian", Keys::new(0.99))] {
+            term::say(format_args!("leaderless, YCSB: {}, {distribution}", workload.0));
+            let mut measured = TABLES.map(|_| vec![]);
+            for _ in 0..rounds {
+                for (sessions, measured) in sessions.iter().zip(&mut measured) {
+                    measured.push(once(sessions, workload, &keys, span).await?);
+                    longest = longest.max(catch_up(&nodes[0]).await?);
+                }
+            }
+            let rates @ [one, two, all] = measured.map(|rates| median(&rates));
+            let names = [workload.0, distribution].map(str::to_owned).into_iter();
+            table.row(names.chain(rates.map(|rate| format!("{rate:.0}"))).chain([ratio(one, all), ratio(two, all)]));
+        }
+    }
+    table.note(format!(
+        "Median of {rounds} rounds of {span:.1?}, in turn: {} rows of {FIELDS} fields of {FIELD} bytes with a copy at each of three nodes, {CLIENTS} clients spread \
+         over them, prepared statements, scans of 1 to {SCAN} rows. Quorums are those of reads and of writes; 'all' reads the nearest copy. After a round \
+         all copies had caught up within {longest:.2?}.",
+        term::thousands(ROWS as u64),
+    ));
+    Ok(table)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_as_popular_as_their_skew_says() {
+        let hits = |skew| {
+            let (keys, mut hits) = (Keys::new(skew), vec![0; ROWS as usize]);
+            (0..ROWS).for_each(|step| hits[keys.at((f64::from(step) + 0.5) / f64::from(ROWS)) as usize] += 1);
+            hits
+        };
+        assert!(hits(0.0).iter().all(|hits| *hits == 1));
+        // The weights of 10,000 ranks add up to 10.22.
+        assert_eq!(hits(0.99)[0], 978);
+    }
+}

@@ -1,0 +1,100 @@
+//! A cluster of three beside a database by itself: what it costs to come to another node than the one that has the row, and what three nodes do together
+//! whose clients write rows of their own.
+//!
+//! Invariant: all processes run on this machine, and those that are not asked are idle.
+
+use atoll_cli::term;
+
+use super::BenchError;
+use super::pgbench::{Layout, Options, POINT_READS, fill, once};
+use super::report::{Table, median};
+use super::servers::Server;
+use super::three;
+
+/// Rows of each node.
+const ROWS: u32 = 100_000;
+
+/// The rows of a node's clients, by keys that no other node's clients use.
+const WRITES: &str = "\\set id random(:first, :first + 99999)\nUPDATE counters SET n = n + 1 WHERE id = :id;\n";
+
+/// Runs it.
+pub async fn run(alone: &Server, options: &Options<'_>) -> Result<[Table; 2], BenchError> {
+    let nodes = three::nodes(options.memory).await?;
+    Ok([reads(alone, &nodes, options).await?, writes(alone, &nodes, options).await?])
+}
+
+/// A node of the cluster, under the name that it has in the report.
+fn at(nodes: &[Server], name: &'static str, node: usize) -> Server {
+    Server::running(name, nodes[node].target.clone(), nodes[node].port)
+}
+
+async fn reads(alone: &Server, nodes: &[Server], options: &Options<'_>) -> Result<Table, BenchError> {
+    let all = [at(nodes, "the node that has the row", 1), at(nodes, "another node", 2)];
+    fill(alone, Layout::default(), options.scale).await?;
+    fill(&all[0], Layout::all("WITH (sites = 'node2')"), options.scale).await?;
+    let mut measured = [Vec::new(), Vec::new(), Vec::new()];
+    for round in 1..=options.rounds {
+        for (server, measured) in [alone, &all[0], &all[1]].into_iter().zip(&mut measured) {
+            term::say(format_args!("pgbench, point reads: round {round} of {}, {}", options.rounds, server.name));
+            measured.push(once(server, options.bin, POINT_READS, options.seconds)?.tps);
+        }
+    }
+    let [by_itself, owner, other] = measured.map(|tps| median(&tps));
+    let title = format!("Point reads through the nodes of a cluster, pgbench scale {}", options.scale);
+    let figures = [("a database by itself", by_itself), (all[0].name, owner), (all[1].name, other)];
+    let mut table = Table::throughputs(title, "connected to", &figures);
+    table.note(format!(
+        "Median of {} rounds of {} s, in turn: select only, prepared, 8 clients; more transactions a second are better.",
+        options.rounds, options.seconds
+    ));
+    Ok(table)
+}
+
+/// Three times three clients, those of each node with rows that lie there; by itself, all at the one server.
+async fn writes(alone: &Server, nodes: &[Server], options: &Options<'_>) -> Result<Table, BenchError> {
+    let three = [at(nodes, "node 1", 0), at(nodes, "node 2", 1), at(nodes, "node 3", 2)];
+    let script = tempfile::Builder::new().suffix(".sql").tempfile()?;
+    std::fs::write(script.path(), WRITES)?;
+    let columns = "(id int PRIMARY KEY, n bigint NOT NULL)";
+    let mut statements = vec![format!("CREATE TABLE counters {columns} PARTITION BY RANGE (id)")];
+    for (at, site) in ["main", "node2", "node3"].into_iter().enumerate() {
+        let first = at as u32 * ROWS;
+        let bounds = format!("FROM ({first}) TO ({})", first + ROWS);
+        statements
+            .push(format!("CREATE TABLE counters_{at} PARTITION OF counters FOR VALUES {bounds} TABLESPACE {site}"));
+    }
+    let fill = format!("INSERT INTO counters SELECT g, 0 FROM generate_series(0, {}) g", 3 * ROWS - 1);
+    for (server, statements) in [(alone, vec![format!("CREATE TABLE counters {columns}")]), (&three[0], statements)] {
+        let mut client = server.target.connect().await?;
+        for statement in statements.iter().chain([&fill]) {
+            client.query(statement).await?;
+        }
+        client.close().await;
+    }
+    let script = script.path().to_string_lossy();
+    let together = |servers: [&Server; 3]| {
+        let one = |at: usize| {
+            let first = format!("first={}", at as u32 * ROWS);
+            let arguments = ["-M", "prepared", "-c", "3", "-j", "1", "-f", &script, "-D", &first];
+            once(servers[at], options.bin, &arguments, options.seconds).map(|figures| figures.tps)
+        };
+        std::thread::scope(|scope| {
+            let running = [0, 1, 2].map(|at| scope.spawn(move || one(at)));
+            running.into_iter().map(|thread| thread.join().expect("it does not panic")).sum::<Result<f64, BenchError>>()
+        })
+    };
+    let mut measured = [Vec::new(), Vec::new()];
+    for round in 1..=options.rounds {
+        term::say(format_args!("pgbench, writes of disjoint keys: round {round} of {}", options.rounds));
+        measured[0].push(together([alone; 3])?);
+        measured[1].push(together([&three[0], &three[1], &three[2]])?);
+    }
+    let [by_itself, cluster] = measured.map(|tps| median(&tps));
+    let figures = [("a database by itself", by_itself), ("three nodes", cluster)];
+    let mut table = Table::throughputs("Writes of disjoint keys", "at", &figures);
+    table.note(format!(
+        "Median of {} rounds of {} s, in turn: an update of one row by its key, prepared, nine clients; at nodes, three at each, whose rows lie there.",
+        options.rounds, options.seconds
+    ));
+    Ok(table)
+}

@@ -1,0 +1,243 @@
+//! PostgreSQL's own `pgbench`, against both servers in turn.
+
+use std::path::Path;
+use std::process::Command;
+
+use atoll_cli::term;
+
+use super::BenchError;
+use super::report::{Table, median, ratio};
+use super::servers::Server;
+
+/// The tables of `pgbench -i`; the columns that it declares `char(n)` are text of that length on both servers.
+const ACCOUNTS_TABLE: &str = "CREATE TABLE pgbench_accounts (aid int PRIMARY KEY, bid int, abalance int, filler text)";
+const OTHER_TABLES: [&str; 3] = [
+    "CREATE TABLE pgbench_branches (bid int PRIMARY KEY, bbalance int, filler text)",
+    "CREATE TABLE pgbench_tellers (tid int PRIMARY KEY, bid int, tbalance int, filler text)",
+    "CREATE TABLE pgbench_history (tid int, bid int, aid int, delta int, mtime timestamp, filler text)",
+];
+
+const NO_TABLES: &str = "DROP TABLE IF EXISTS pgbench_branches, pgbench_tellers, pgbench_accounts, pgbench_history";
+
+const TELLERS: u32 = 10;
+const ACCOUNTS: u32 = 100_000;
+
+/// Arguments for point reads.
+pub const POINT_READS: &[&str] = &["-S", "-M", "prepared", "-c", "8", "-j", "2"];
+
+/// What is measured: a name, and pgbench's arguments for it.
+pub type Run<'a> = (&'a str, &'a [&'a str]);
+
+/// Point reads alone.
+pub const SELECT_ONLY: Run<'_> = ("select only, prepared, 8 clients", POINT_READS);
+
+/// Transactions of several clients.
+pub const TPC_B: Run<'_> = ("TPC-B, prepared, 8 clients", &["-M", "prepared", "-c", "8", "-j", "2"]);
+
+/// All of it.
+pub const RUNS: [Run<'_>; 3] =
+    [SELECT_ONLY, TPC_B, ("TPC-B, prepared, 1 client", &["-M", "prepared", "-c", "1", "-j", "1"])];
+
+/// Where the tables are, as the ends of their CREATE TABLE.
+#[derive(Clone, Copy, Default)]
+pub struct Layout<'a> {
+    /// That of the accounts, which are nearly all of the data.
+    pub accounts: &'a str,
+    /// That of the three others.
+    pub others: &'a str,
+}
+
+impl<'a> Layout<'a> {
+    /// The same for all.
+    pub const fn all(layout: &'a str) -> Self {
+        Layout { accounts: layout, others: layout }
+    }
+
+    /// The statements that make them.
+    pub fn tables(&self) -> Vec<String> {
+        let others = OTHER_TABLES.map(|statement| format!("{statement} {}", self.others));
+        std::iter::once(format!("{ACCOUNTS_TABLE} {}", self.accounts)).chain(others).collect()
+    }
+}
+
+/// The tables, split so that everything of a branch is at one site, and the branches evenly over all sites.
+pub fn tables_by_branch(sites: &[&str], scale: u32) -> Vec<String> {
+    let [branches, tellers, history] = OTHER_TABLES;
+    // Each with its column that counts up from branch to branch, and how far for each.
+    let columns =
+        [(ACCOUNTS_TABLE, "aid", ACCOUNTS), (branches, "bid", 1), (tellers, "tid", TELLERS), (history, "bid", 1)];
+    let split = |(statement, column, each): (&str, &str, u32)| {
+        let name = statement.split(' ').nth(2).unwrap_or_default().to_owned();
+        let count = sites.len() as u32;
+        let bound = move |at: u32| (scale * at / count) * each + 1;
+        let parts = (0..count).zip(sites).map(move |(at, site)| {
+            let from = if at == 0 { "MINVALUE".to_owned() } else { bound(at).to_string() };
+            let to = if at + 1 == count { "MAXVALUE".to_owned() } else { bound(at + 1).to_string() };
+            format!(
+                "CREATE TABLE {name}_{site} PARTITION OF {name} FOR VALUES FROM ({from}) TO ({to}) TABLESPACE {site}"
+            )
+        });
+        std::iter::once(format!("{statement} PARTITION BY RANGE ({column})")).chain(parts).collect::<Vec<_>>()
+    };
+    columns.into_iter().flat_map(split).collect()
+}
+
+/// How much is measured.
+pub struct Options<'a> {
+    /// The directory of PostgreSQL's programs.
+    pub bin: &'a Path,
+    /// 100,000 accounts each.
+    pub scale: u32,
+    /// Seconds of each round.
+    pub seconds: u32,
+    /// Rounds of each run.
+    pub rounds: u32,
+    /// The memory in bytes that the nodes of a cluster share.
+    pub memory: u64,
+}
+
+/// Runs it.
+pub async fn run(servers: [&Server; 2], options: &Options<'_>) -> Result<Table, BenchError> {
+    for server in servers {
+        fill(server, Layout::default(), options.scale).await?;
+    }
+    measure(servers, &RUNS, options, format!("pgbench, scale {}", options.scale))
+}
+
+/// Runs it on tables that are there.
+pub fn measure(
+    servers: [&Server; 2],
+    runs: &[Run<'_>],
+    options: &Options<'_>,
+    title: String,
+) -> Result<Table, BenchError> {
+    let Options { bin, seconds, rounds, .. } = *options;
+    let mut table =
+        Table::new(title, &["run", "Atoll, tps", "PostgreSQL, tps", "ratio", "Atoll, latency", "PostgreSQL, latency"]);
+    for &(name, arguments) in runs {
+        let mut measured = [Vec::new(), Vec::new()];
+        for round in 0..rounds {
+            for (i, server) in servers.iter().enumerate() {
+                term::say(format_args!("pgbench {name}: round {} of {rounds}, {}", round + 1, server.name));
+                measured[i].push(once(server, bin, arguments, seconds)?);
+            }
+        }
+        let middle = |i: usize, pick: fn(&Figures) -> f64| median(&measured[i].iter().map(pick).collect::<Vec<_>>());
+        let [tps, latency] = [|f: &Figures| f.tps, |f: &Figures| f.latency_ms];
+        table.row([
+            name.to_owned(),
+            format!("{:.0}", middle(0, tps)),
+            format!("{:.0}", middle(1, tps)),
+            ratio(middle(0, tps), middle(1, tps)),
+            format!("{:.3} ms", middle(0, latency)),
+            format!("{:.3} ms", middle(1, latency)),
+        ]);
+    }
+    table.note(format!(
+        "Median of {rounds} rounds of {seconds} s, the servers in turn; more transactions a second are better. \
+         Commits are durable on both."
+    ));
+    Ok(table)
+}
+
+/// Makes the tables, in place of those that are there.
+pub async fn fill(server: &Server, layout: Layout<'_>, scale: u32) -> Result<(), BenchError> {
+    fill_tables(server, &layout.tables(), scale).await
+}
+
+/// As [`fill`], with the statements that make the tables.
+pub async fn fill_tables(server: &Server, tables: &[String], scale: u32) -> Result<(), BenchError> {
+    term::say(format_args!("pgbench: filling {}", server.name));
+    let mut client = server.target.connect().await?;
+    client.query(NO_TABLES).await?;
+    for statement in tables {
+        client.query(statement).await?;
+    }
+    let filler = |n: usize| " ".repeat(n);
+    let mut rows: Vec<(&str, Vec<u8>)> = Vec::new();
+    let of = |count: u32, line: &dyn Fn(u32) -> String| (1..=count).flat_map(|i| line(i).into_bytes()).collect();
+    rows.push(("pgbench_branches", of(scale, &|i| format!("{i},0,\"{}\"\n", filler(88)))));
+    rows.push((
+        "pgbench_tellers",
+        of(scale * TELLERS, &|i| format!("{i},{},0,\"{}\"\n", (i - 1) / TELLERS + 1, filler(84))),
+    ));
+    rows.push((
+        "pgbench_accounts",
+        of(scale * ACCOUNTS, &|i| format!("{i},{},0,\"{}\"\n", (i - 1) / ACCOUNTS + 1, filler(84))),
+    ));
+    for (table, data) in rows {
+        client.copy_start(&format!("COPY {table} FROM STDIN WITH (FORMAT csv)")).await?;
+        client.copy_data(&data).await?;
+        client.copy_end().await?;
+    }
+    settle(server).await?;
+    client.close().await;
+    Ok(())
+}
+
+/// Lets a server tidy up after a load. Atoll need not know VACUUM.
+pub async fn settle(server: &Server) -> Result<(), BenchError> {
+    let mut client = server.target.connect().await?;
+    for statement in ["VACUUM ANALYZE", "ANALYZE", "CHECKPOINT"] {
+        match client.query(statement).await {
+            Ok(_) | Err(atoll_cli::client::ClientError::Server(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    client.close().await;
+    Ok(())
+}
+
+/// What one run of pgbench found.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Figures {
+    /// Transactions a second.
+    pub tps: f64,
+    latency_ms: f64,
+}
+
+/// Runs pgbench once.
+pub fn once(server: &Server, bin: &Path, arguments: &[&str], seconds: u32) -> Result<Figures, BenchError> {
+    let output = Command::new(bin.join("pgbench"))
+        .args(["-n", "-T", &seconds.to_string(), "-h", "127.0.0.1", "-U", "atoll"])
+        .args(["-p", &server.port.to_string()])
+        .args(arguments)
+        .arg(server.database())
+        .output()?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    parse(&text).filter(|_| output.status.success()).ok_or_else(|| BenchError::Program {
+        program: format!("pgbench against {}", server.name),
+        output: String::from_utf8_lossy(&output.stderr).into_owned(),
+    })
+}
+
+fn parse(text: &str) -> Option<Figures> {
+    let value =
+        |prefix: &str| text.lines().find_map(|l| l.strip_prefix(prefix))?.split_ascii_whitespace().next()?.parse().ok();
+    Some(Figures { tps: value("tps = ")?, latency_ms: value("latency average = ")? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Figures, parse, tables_by_branch};
+
+    #[test]
+    fn what_belongs_to_a_branch_lies_together() {
+        let tables = tables_by_branch(&["a", "b"], 5).join(";");
+        for (table, from) in [("accounts", 200_001), ("branches", 3), ("tellers", 21), ("history", 3)] {
+            let first =
+                format!("pgbench_{table}_a PARTITION OF pgbench_{table} FOR VALUES FROM (MINVALUE) TO ({from}) ");
+            let second =
+                format!("pgbench_{table}_b PARTITION OF pgbench_{table} FOR VALUES FROM ({from}) TO (MAXVALUE) ");
+            assert!(tables.contains(&first) && tables.contains(&second), "{tables}");
+        }
+    }
+
+    #[test]
+    fn the_figures_are_found() {
+        let text = "number of failed transactions: 0 (0.000%)\nlatency average = 0.101 ms\n\
+                    initial connection time = 9 ms\ntps = 78946.1 (without initial connection time)\n";
+        assert_eq!(parse(text), Some(Figures { tps: 78946.1, latency_ms: 0.101 }));
+        assert_eq!(parse("nothing"), None);
+    }
+}

@@ -1,0 +1,99 @@
+//! Cabinet beside majority, where members are at unequal distances.
+//!
+//! Invariant: there is one client, and the members are databases of one server, so that waiting is measured and not the processors.
+
+use std::io;
+use std::time::Duration;
+
+use atoll_cli::term;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::writes::{Store, once};
+use super::{ask, create_group};
+use crate::BenchError;
+use crate::pgbench::Options;
+use crate::report::{Table, median, ratio};
+use crate::servers::Server;
+
+/// How much longer the round trip to each member is than to the one before. The leader is the first, and has no delay.
+const STEP: Duration = Duration::from_millis(4);
+
+/// Runs it.
+pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
+    let settings = ["max_prepared_transactions=100", "max_connections=300"];
+    let server = Server::postgres(Some(options.bin), &settings).await?;
+    let span = Duration::from_secs(options.seconds.into()) * 3 / 20;
+    let header = ["members", "majority, ms", "cabinet, ms", "times as fast"];
+    let mut table = Table::new("Cabinet with one failure beside majority", &header);
+    for size in [3, 5, 7] {
+        let (mut proxies, mut members) = (JoinSet::new(), vec![]);
+        let atoll = Server::atoll().await?;
+        for at in 0..size {
+            let (name, listener) = (format!("m{at}_of_{size}"), TcpListener::bind("127.0.0.1:0").await?);
+            let url = format!("postgres://atoll@{}/{name}", listener.local_addr()?);
+            proxies.spawn(delay(listener, server.port, STEP * at));
+            ask(&server, &format!("CREATE DATABASE {name}")).await?;
+            ask(&atoll, &format!("CREATE SITE {name} ENGINE postgres OPTIONS (url '{url}')")).await?;
+            members.push(name);
+        }
+        let mut measured = [("majority", vec![]), ("cabinet", vec![])];
+        for (rule, _) in &measured {
+            create_group(&atoll, rule, &members.join(", "), &format!(", quorum '{rule}'")).await?;
+        }
+        for round in 1..=options.rounds {
+            term::say(format_args!("quorum, {size} members: round {round} of {}", options.rounds));
+            for (rule, latencies) in &mut measured {
+                latencies.push(once(Store::Table(&atoll, rule), 1, span).await?.latency_ms);
+            }
+        }
+        let [majority, cabinet] = measured.map(|(_, latencies)| median(&latencies));
+        table.row([size.to_string(), format!("{majority:.1}"), format!("{cabinet:.1}"), ratio(majority, cabinet)]);
+    }
+    table.note(format!(
+        "Median of {} rounds of {span:.1?}, in turn: one client updates single rows. The members are databases of one PostgreSQL server, behind proxies \
+         that add nothing to a round trip to the leader, {STEP:?} to the first follower, twice that to the second, and so on.",
+        options.rounds
+    ));
+    Ok(table)
+}
+
+/// Leads connections to a port, where what they say arrives so much later.
+async fn delay(listener: TcpListener, port: u16, by: Duration) {
+    while let Ok((client, _)) = listener.accept().await {
+        // A connection that fails ends, which its client sees.
+        tokio::spawn(carry(client, port, by));
+    }
+}
+
+async fn carry(mut client: TcpStream, port: u16, by: Duration) -> io::Result<()> {
+    let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), server.split());
+    // Many pieces may be on their way at once, as on a long line.
+    let (line, mut on_the_line) = mpsc::channel(1024);
+    let send = async move {
+        let mut piece = vec![0; 64 << 10];
+        loop {
+            let length = from_client.read(&mut piece).await?;
+            if length == 0 || line.send((Instant::now() + by, piece[..length].to_vec())).await.is_err() {
+                return Ok(());
+            }
+        }
+    };
+    let arrive = async {
+        while let Some((due, piece)) = on_the_line.recv().await {
+            // The timer would round no time up to a millisecond.
+            if !by.is_zero() {
+                tokio::time::sleep_until(due).await;
+            }
+            to_server.write_all(&piece).await?;
+        }
+        to_server.shutdown().await
+    };
+    tokio::try_join!(send, arrive, tokio::io::copy(&mut from_server, &mut to_client)).map(drop)
+}

@@ -1,0 +1,101 @@
+//! Three members of etcd, and the least that speaks to them: gRPC's `Put`, encoded by hand.
+//!
+//! Invariant: etcd has its default settings, so it flushes what it acknowledges.
+
+use std::io;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use atoll_cli::free_port::free_port;
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full};
+use hyper::Request;
+use hyper::client::conn::http2::{SendRequest, handshake};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tempfile::TempDir;
+
+use super::until;
+use crate::http::Http;
+use crate::servers::Process;
+use crate::{BenchError, wrong};
+
+/// The cluster.
+pub struct Etcd {
+    /// As it says itself.
+    pub version: String,
+    /// Where each member takes clients.
+    members: Vec<(u16, Process)>,
+}
+
+impl Etcd {
+    /// Starts it. `None`: there is no such program.
+    pub fn start(program: &Path) -> Result<Option<Etcd>, BenchError> {
+        let said = match Command::new(program).arg("--version").output() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            output => String::from_utf8_lossy(&output?.stdout).into_owned(),
+        };
+        let version = said.split_whitespace().nth(2).unwrap_or("of unknown version").to_owned();
+        let url = |port: u16| format!("http://127.0.0.1:{port}");
+        let peers = [free_port()?, free_port()?, free_port()?];
+        let all = peers.map(|peer| format!("m{peer}={}", url(peer))).join(",");
+        let mut members = vec![];
+        for peer in peers {
+            let (data, port) = (TempDir::with_prefix("atoll-bench-etcd-")?, free_port()?);
+            let mut command = Command::new(program);
+            command.args(["--name", &format!("m{peer}"), "--initial-cluster", &all]);
+            command.args(["--listen-peer-urls", &url(peer), "--initial-advertise-peer-urls", &url(peer)]);
+            command.args(["--listen-client-urls", &url(port), "--advertise-client-urls", &url(port)]);
+            command.arg("--data-dir").arg(data.path().join("data")).stderr(Stdio::null());
+            // Asked to end, a leader would wait for others to take over.
+            members.push((port, Process::start(command, "-KILL", data)?));
+        }
+        Ok(Some(Etcd { version, members }))
+    }
+
+    /// Where its leader takes clients.
+    pub async fn leader(&self) -> Result<u16, BenchError> {
+        until(async || {
+            for (port, _) in &self.members {
+                let metrics = Http::connect(*port).await?.get("/metrics").await?;
+                if metrics.split(|byte| *byte == b'\n').any(|line| line == b"etcd_server_is_leader 1") {
+                    return Ok(*port);
+                }
+            }
+            Err(wrong("etcd has no leader"))
+        })
+        .await
+    }
+}
+
+/// One connection.
+pub struct Client(SendRequest<Full<Bytes>>);
+
+impl Client {
+    pub async fn connect(port: u16) -> Result<Client, BenchError> {
+        let stream = tokio::net::TcpStream::connect(("127.0.0.1", port)).await?;
+        stream.set_nodelay(true)?;
+        let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await.map_err(wrong)?;
+        tokio::spawn(connection);
+        Ok(Client(sender))
+    }
+
+    /// Sets a key.
+    pub async fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), BenchError> {
+        let head = Request::post("http://127.0.0.1/etcdserverpb.KV/Put").header("content-type", "application/grpc");
+        let request = head.header("te", "trailers").body(put_request(key, value).into()).map_err(wrong)?;
+        self.0.ready().await.map_err(wrong)?;
+        let (head, body) = self.0.send_request(request).await.map_err(wrong)?.into_parts();
+        let body = body.collect().await.map_err(wrong)?;
+        // A refusal has no body, and its status in the head.
+        let end = body.trailers().unwrap_or(&head.headers);
+        let is_done = end.get("grpc-status").is_some_and(|status| status == "0");
+        if is_done { Ok(()) } else { Err(wrong(format!("etcd refuses a put: {end:?}"))) }
+    }
+}
+
+/// A gRPC frame with the fields 1 and 2, each short enough for a length of one byte.
+fn put_request(key: &[u8], value: &[u8]) -> Vec<u8> {
+    assert!(key.len().max(value.len()) < 128, "keys and values are short");
+    let message = [&[0x0a, key.len() as u8], key, &[0x12, value.len() as u8], value].concat();
+    [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat()
+}

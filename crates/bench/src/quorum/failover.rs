@@ -1,0 +1,158 @@
+//! For how long a group takes no writes after `kill -9` of its leader.
+//!
+//! Invariant: before each kill all three members count and have caught up, and the client is connected to a process that survives it.
+
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use atoll_cli::free_port::free_port;
+use atoll_cli::term;
+use tempfile::TempDir;
+
+use super::{NODE_SITES, PATIENCE, ask, counts, create_group, nodes, until};
+use crate::pgbench::Options;
+use crate::report::{Table, median};
+use crate::servers::{Process, Server, postgres_user};
+use crate::{BenchError, wrong};
+
+const SERVER_SITES: [&str; 3] = ["m1", "m2", "m3"];
+const WRITE: &str = "UPDATE kept SET value = md5(value) WHERE id = 1";
+const LEADER: &str = "SELECT leader FROM atoll.groups";
+
+/// Runs it.
+pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
+    let kills = 3 * options.rounds;
+    let mut table =
+        Table::new("Time without writes after kill -9 of the leader", &["members", "median, ms", "worst, ms"]);
+    let mut row = |name: &str, gaps: Vec<f64>| {
+        let worst = gaps.iter().copied().fold(0.0, f64::max);
+        table.row([name.to_owned(), format!("{:.0}", median(&gaps)), format!("{worst:.0}")]);
+    };
+    let programs = program("mariadb-install-db").zip(program("mariadbd"));
+    if let Some((install, server)) = &programs {
+        let members = SERVER_SITES.iter().map(|_| mariadb(install, server)).collect::<Result<_, _>>()?;
+        row("three MariaDB servers", of_servers("mysql", members, kills).await?);
+    }
+    let mut members = vec![];
+    for _ in SERVER_SITES {
+        let mut server = Server::postgres(Some(options.bin), &["max_prepared_transactions=100"]).await?;
+        members.extend(server.process.take().map(|process| (server.url("postgres"), process)));
+    }
+    row("three PostgreSQL servers", of_servers("postgres", members, kills).await?);
+
+    let mut nodes = nodes(options.memory).await?;
+    let mut processes: Vec<Process> = nodes.iter_mut().filter_map(|node| node.process.take()).collect();
+    let others = [&nodes[1], &nodes[2], &nodes[0]];
+    row("three nodes", gaps(NODE_SITES, &mut processes, others, kills).await?);
+    table.note(format!(
+        "{kills} kills each, with default settings: the longest time between two acknowledged updates of one client, until another member leads."
+    ));
+    if programs.is_none() {
+        table.note("MariaDB's programs were not found.");
+    }
+    Ok(table)
+}
+
+/// `members`: each with its URL.
+async fn of_servers(engine: &str, members: Vec<(String, Process)>, kills: u32) -> Result<Vec<f64>, BenchError> {
+    let (urls, mut processes): (Vec<String>, Vec<Process>) = members.into_iter().unzip();
+    let atoll = Server::atoll().await?;
+    for (name, url) in SERVER_SITES.iter().zip(urls) {
+        let create = format!("CREATE SITE {name} ENGINE {engine} OPTIONS (url '{url}')");
+        until(async || ask(&atoll, &create).await).await?;
+    }
+    gaps(SERVER_SITES, &mut processes, [&atoll; 3], kills).await
+}
+
+/// Kills whoever leads, so many times: the milliseconds without writes. `survivors`: whom to ask while each of the sites is dead.
+async fn gaps(
+    sites: [&str; 3],
+    processes: &mut [Process],
+    survivors: [&Server; 3],
+    kills: u32,
+) -> Result<Vec<f64>, BenchError> {
+    let well = "SELECT count(*) FROM atoll.group_members WHERE role IN ('leader', 'follower') AND lag = 0";
+    create_group(survivors[0], "kept", &sites.join(", "), "").await?;
+    let mut gaps = vec![];
+    for kill in 1..=kills {
+        term::say(format_args!("quorum, failover: kill {kill} of {kills}"));
+        for survivor in survivors {
+            until(async || {
+                // Again and again: PostgreSQL does not start while children of its last run are there.
+                processes.iter_mut().try_for_each(Process::revive)?;
+                counts(survivor, well, sites.len()).await
+            })
+            .await?;
+        }
+        // So that the kill comes at any moment between two heartbeats.
+        tokio::time::sleep(Duration::from_millis(rand::random_range(300..800))).await;
+        let leader = ask(survivors[0], LEADER).await?.concat();
+        let at = sites.iter().position(|site| *site == leader).ok_or_else(|| wrong("the group has no leader"))?;
+        gaps.push(gap(survivors[at], &leader, &mut processes[at]).await?.as_secs_f64() * 1e3);
+    }
+    Ok(gaps)
+}
+
+async fn gap(atoll: &Server, leader: &str, process: &mut Process) -> Result<Duration, BenchError> {
+    let mut client = atoll.target.connect().await?;
+    client.query(WRITE).await?;
+    let killed = Instant::now();
+    process.kill()?;
+    let (mut written, mut longest, mut is_replaced) = (killed, Duration::ZERO, false);
+    loop {
+        match client.query(WRITE).await {
+            Err(error) if killed.elapsed() > PATIENCE => return Err(error.into()),
+            Ok(_) if killed.elapsed() > PATIENCE => return Err(wrong(format!("{leader} still leads"))),
+            Err(_) => tokio::time::sleep(Duration::from_millis(1)).await,
+            Ok(_) => {
+                longest = longest.max(std::mem::replace(&mut written, Instant::now()).elapsed());
+                if is_replaced {
+                    return Ok(longest);
+                }
+                // The children of a PostgreSQL may serve for a moment longer.
+                let now =
+                    client.query(LEADER).await.ok().and_then(|found| Some(found.rows.first()?.get(0)?.into_owned()));
+                is_replaced = now.is_some_and(|now| now != leader);
+            }
+        }
+    }
+}
+
+/// MariaDB's packages put the server where only root looks.
+fn program(name: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path)
+        .chain(["/usr/sbin".into()])
+        .map(|directory| directory.join(name))
+        .find(|file| file.exists())
+}
+
+/// Starts a fresh MariaDB with default settings, and does not wait for it: its URL, and the process.
+fn mariadb(install: &Path, server: &Path) -> Result<(String, Process), BenchError> {
+    let (data, port, password) = (TempDir::with_prefix("atoll-bench-mariadb-")?, free_port()?, rand::random::<u64>());
+    let account = postgres_user(data.path())?;
+    let command = |program: &Path| {
+        let mut command = Command::new(program);
+        // It refuses root as PostgreSQL does.
+        if let Some((uid, gid)) = account {
+            command.uid(uid).gid(gid);
+        }
+        command.current_dir(data.path()).env("TMPDIR", data.path());
+        command.args(["--no-defaults", &format!("--datadir={}", data.path().join("data").display())]);
+        command
+    };
+    let made = command(install).arg("--skip-test-db").output()?;
+    if !made.status.success() {
+        let output = String::from_utf8_lossy(&made.stderr).into_owned();
+        return Err(BenchError::Program { program: install.display().to_string(), output });
+    }
+    let init = data.path().join("init.sql");
+    let user = format!("CREATE USER IF NOT EXISTS atoll IDENTIFIED BY '{password}';\nGRANT ALL ON *.* TO atoll;\n");
+    std::fs::write(&init, user + "CREATE DATABASE IF NOT EXISTS site;\n")?;
+    let mut server = command(server);
+    server.args(["--bind-address=127.0.0.1", "--skip-name-resolve", "--socket=socket", &format!("--port={port}")]);
+    server.arg(format!("--init-file={}", init.display())).stderr(Stdio::null());
+    Ok((format!("mysql://atoll:{password}@127.0.0.1:{port}/site"), Process::start(server, "-TERM", data)?))
+}

@@ -1,0 +1,144 @@
+//! Writes of single rows at three nodes: in a replica group, beside `replication = 'all'` and beside etcd.
+//!
+//! Invariant: the same loop drives all of them, each client by a connection of its own to the leader, with keys that no other client uses.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use atoll_cli::term;
+use futures::future::try_join_all;
+use tokio_postgres::{NoTls, Statement};
+
+use super::etcd::{self, Etcd};
+use super::{NODE_SITES, ROWS, ask, create_group, create_table, nodes};
+use crate::pgbench::Options;
+use crate::report::{Table, median, ratio};
+use crate::servers::{Server, processor_seconds};
+use crate::{BenchError, wrong};
+
+/// Clients of the measurement of throughput.
+const MANY: usize = 64;
+
+/// What takes writes.
+#[derive(Clone, Copy)]
+pub enum Store<'a> {
+    /// A table at Atoll.
+    Table(&'a Server, &'a str),
+    /// The member of etcd at a port.
+    Etcd(u16),
+}
+
+enum Writer {
+    Sql(tokio_postgres::Client, Statement),
+    Etcd(etcd::Client),
+}
+
+impl Writer {
+    async fn connect(store: Store<'_>) -> Result<Writer, BenchError> {
+        match store {
+            Store::Etcd(port) => etcd::Client::connect(port).await.map(Writer::Etcd),
+            Store::Table(server, table) => {
+                let (client, connection) = tokio_postgres::connect(&server.url("atoll"), NoTls).await.map_err(wrong)?;
+                tokio::spawn(connection);
+                let update = client.prepare(&format!("UPDATE {table} SET value = $2 WHERE id = $1")).await;
+                Ok(Writer::Sql(client, update.map_err(wrong)?))
+            }
+        }
+    }
+
+    async fn write(&mut self, key: i32, value: &str) -> Result<(), BenchError> {
+        match self {
+            Writer::Etcd(client) => client.put(&key.to_be_bytes(), value.as_bytes()).await,
+            Writer::Sql(client, update) => match client.execute(&*update, &[&key, &value]).await {
+                Ok(1) => Ok(()),
+                other => Err(wrong(format!("an update of one row: {other:?}"))),
+            },
+        }
+    }
+}
+
+/// What one round has shown.
+pub struct Figures {
+    /// The median of a write.
+    pub latency_ms: f64,
+    per_second: f64,
+    /// The processor time of this process for a write.
+    client_us: f64,
+}
+
+/// Has so many clients write for so long.
+pub async fn once(store: Store<'_>, clients: usize, span: Duration) -> Result<Figures, BenchError> {
+    let writers = try_join_all((0..clients).map(|_| Writer::connect(store))).await?;
+    let used = || processor_seconds(Some(std::process::id()));
+    let (began, used_before) = (Instant::now(), used());
+    let write = |(mut writer, first): (Writer, i32)| async move {
+        let mut latencies = vec![];
+        for key in (first..ROWS).step_by(clients).cycle().take_while(|_| began.elapsed() < span) {
+            let (value, sent) = (format!("{:064x}", rand::random::<u64>()), Instant::now());
+            writer.write(key, &value).await?;
+            latencies.push(sent.elapsed().as_secs_f64() * 1e3);
+        }
+        Ok::<_, BenchError>(latencies)
+    };
+    let latencies = try_join_all(writers.into_iter().zip(0..).map(write)).await?.concat();
+    let count = latencies.len() as f64;
+    let (per_second, client_us) = (count / began.elapsed().as_secs_f64(), (used() - used_before) * 1e6 / count);
+    Ok(Figures { latency_ms: median(&latencies), per_second, client_us })
+}
+
+/// Runs it.
+pub async fn run(options: &Options<'_>, etcd: &Path) -> Result<Table, BenchError> {
+    let (etcd, nodes, sites) = (Etcd::start(etcd)?, nodes(options.memory).await?, NODE_SITES.join(", "));
+    create_group(&nodes[0], "grouped", &sites, "").await?;
+    create_table(&nodes[0], "copied", &format!("WITH (sites = '{sites}', replication = 'all')")).await?;
+    let coordinator = ask(&nodes[0], "SELECT node FROM atoll.nodes WHERE is_coordinator").await?.concat();
+    let leader = &nodes[coordinator.parse::<usize>().map_err(wrong)? - 1];
+    let mut stores = vec![
+        ("replication = 'quorum'".to_owned(), Store::Table(leader, "grouped")),
+        ("replication = 'all'".to_owned(), Store::Table(leader, "copied")),
+    ];
+    if let Some(etcd) = &etcd {
+        stores.push((format!("etcd {}", etcd.version), Store::Etcd(etcd.leader().await?)));
+    }
+    let span = Duration::from_secs(options.seconds.into()) * 3 / 10;
+    let mut measured: Vec<Vec<[f64; 3]>> = vec![vec![]; stores.len()];
+    for round in 1..=options.rounds {
+        for ((name, store), measured) in stores.iter().zip(&mut measured) {
+            term::say(format_args!("quorum, writes: round {round} of {}, {name}", options.rounds));
+            let (one, many) = (once(*store, 1, span).await?, once(*store, MANY, span).await?);
+            measured.push([one.latency_ms, many.per_second, many.client_us]);
+        }
+    }
+    let medians =
+        |rounds: &Vec<[f64; 3]>| [0, 1, 2].map(|at| median(&rounds.iter().map(|f| f[at]).collect::<Vec<_>>()));
+    let medians: Vec<[f64; 3]> = measured.iter().map(medians).collect();
+    let mut table = Table::new(
+        "Writes of single rows with three copies",
+        &[
+            "at",
+            "one client, ms",
+            "many clients, writes a second",
+            "the group's are",
+            "the client's processor, µs a write",
+        ],
+    );
+    for ((name, _), [latency, rate, client]) in stores.into_iter().zip(&medians) {
+        table.row([
+            name,
+            format!("{latency:.2}"),
+            format!("{rate:.0}"),
+            ratio(medians[0][1], *rate),
+            format!("{client:.0}"),
+        ]);
+    }
+    table.note(format!(
+        "Median of {} rounds of {span:.1?}, in turn: 64 bytes under one of {} keys, by a prepared UPDATE or by gRPC's Put; many are {MANY}, each with \
+         a connection to the leader. The clients share the processors with the three servers: the last column is what they take.",
+        options.rounds,
+        term::thousands(ROWS as u64),
+    ));
+    if etcd.is_none() {
+        table.note("etcd was not found: install it, or name the program with --etcd.");
+    }
+    Ok(table)
+}

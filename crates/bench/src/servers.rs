@@ -1,0 +1,273 @@
+//! The two servers that are compared: Atoll and PostgreSQL, each a process of its own on a temporary directory.
+//!
+//! Both run with the settings that they ship with, so commits are durable on both. They are stopped when dropped.
+
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use atoll_cli::client::{ClientError, Target};
+use atoll_cli::free_port::free_port;
+use tempfile::TempDir;
+
+/// How long a server may take to answer.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long it may take to stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A server under test.
+pub struct Server {
+    /// Its name in the tables.
+    pub name: &'static str,
+    /// Where it answers.
+    pub target: Target,
+    /// Its port on this machine, for programs that are started against it.
+    pub port: u16,
+    /// The same for HTTP; 0: there is none.
+    pub http_port: u16,
+    /// If it was started here.
+    pub process: Option<Process>,
+}
+
+/// A server's process, with its directory.
+pub struct Process {
+    command: Command,
+    child: Child,
+    /// What has it end in order.
+    signal: &'static str,
+    _data: TempDir,
+}
+
+impl Process {
+    /// Starts one.
+    pub fn start(mut command: Command, signal: &'static str, data: TempDir) -> io::Result<Self> {
+        let child = command.stdin(Stdio::null()).spawn()?;
+        Ok(Self { command, child, signal, _data: data })
+    }
+
+    /// Its number.
+    pub fn id(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// SIGKILL.
+    pub fn kill(&mut self) -> io::Result<()> {
+        self.child.kill()?;
+        self.child.wait().map(drop)
+    }
+
+    /// Starts it again, if it has ended.
+    pub fn revive(&mut self) -> io::Result<()> {
+        if self.child.try_wait()?.is_some() {
+            self.child = self.command.spawn()?;
+        }
+        Ok(())
+    }
+}
+
+/// Why a server could not be had.
+#[derive(Debug, thiserror::Error)]
+pub enum ServerError {
+    /// No directory with PostgreSQL's programs.
+    #[error("PostgreSQL's programs were not found: install postgresql, or name their directory with --pg-bin")]
+    NoPostgres,
+    /// PostgreSQL refuses to run as root, and there is no user `postgres` to run it as.
+    #[error("PostgreSQL does not run as root, and there is no user `postgres` here")]
+    NoUser,
+    /// A program failed.
+    #[error("{program} failed: {output}")]
+    Program {
+        /// Which.
+        program: String,
+        /// What it said.
+        output: String,
+    },
+    /// The server did not answer in time.
+    #[error("{name} did not answer in {} s: {source}", START_TIMEOUT.as_secs())]
+    Silent {
+        /// Which.
+        name: &'static str,
+        /// The last attempt's error.
+        source: ClientError,
+    },
+    /// The system refused something.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// An address of ours does not parse.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+}
+
+impl Server {
+    /// Starts this very program as a server with default settings.
+    pub async fn atoll() -> Result<Self, ServerError> {
+        Self::atoll_with(&[]).await
+    }
+
+    /// The same, but for these flags.
+    pub async fn atoll_with(flags: &[&str]) -> Result<Self, ServerError> {
+        let data = tempfile::Builder::new().prefix("atoll-bench-").tempdir()?;
+        let (port, http_port) = (free_port()?, free_port()?);
+        let mut command = Command::new(std::env::current_exe()?);
+        command
+            .arg("serve")
+            .args(["--data".as_ref(), data.path().join("data").as_os_str()])
+            .args(["--sql-addr", &format!("127.0.0.1:{port}"), "--http-addr", &format!("127.0.0.1:{http_port}")])
+            .args(["--log-level", "warn"])
+            .args(flags);
+        let mut server = Self::ready("Atoll", port, command, data, "atoll").await?;
+        server.http_port = http_port;
+        Ok(server)
+    }
+
+    /// Starts a fresh PostgreSQL with default settings but these.
+    pub async fn postgres(bin: Option<&Path>, settings: &[&str]) -> Result<Self, ServerError> {
+        let bin = postgres_bin(bin)?;
+        let data = tempfile::Builder::new().prefix("atoll-bench-pg-").tempdir()?;
+        let user = postgres_user(data.path())?;
+        let as_user = |program: &str| {
+            let mut command = Command::new(bin.join(program));
+            if let Some((uid, gid)) = user {
+                command.uid(uid).gid(gid);
+            }
+            command.current_dir(data.path());
+            command
+        };
+        let cluster = data.path().join("data");
+        let made = as_user("initdb")
+            .args(["-D".as_ref(), cluster.as_os_str()])
+            .args(["-U", "atoll", "-A", "trust", "--locale=C", "-E", "UTF8"])
+            .output()?;
+        if !made.status.success() {
+            let output = String::from_utf8_lossy(&made.stderr).into_owned();
+            return Err(ServerError::Program { program: "initdb".into(), output });
+        }
+        let port = free_port()?;
+        let log = std::fs::File::create(data.path().join("log"))?;
+        let mut command = as_user("postgres");
+        command
+            .args(["-D".as_ref(), cluster.as_os_str(), "-k".as_ref(), data.path().as_os_str()])
+            .args(["-p", &port.to_string(), "-c", "listen_addresses=127.0.0.1"])
+            .args(settings.iter().flat_map(|setting| ["-c", setting]))
+            .stdout(log.try_clone()?)
+            .stderr(log);
+        Self::ready("PostgreSQL", port, command, data, "postgres").await
+    }
+
+    /// One that somebody else has started, and stops.
+    pub fn running(name: &'static str, target: Target, port: u16) -> Self {
+        Self { name, target, port, http_port: 0, process: None }
+    }
+
+    async fn ready(
+        name: &'static str,
+        port: u16,
+        command: Command,
+        data: TempDir,
+        database: &str,
+    ) -> Result<Self, ServerError> {
+        let target = Target::parse(&format!("postgres://atoll@127.0.0.1:{port}/{database}"))?;
+        // SIGINT is a fast shutdown to PostgreSQL and a graceful one to Atoll.
+        let server = Self { name, target, port, http_port: 0, process: Some(Process::start(command, "-INT", data)?) };
+        let began = Instant::now();
+        loop {
+            match server.target.connect().await {
+                Ok(client) => {
+                    client.close().await;
+                    return Ok(server);
+                }
+                Err(source) if began.elapsed() > START_TIMEOUT => {
+                    return Err(ServerError::Silent { name, source });
+                }
+                Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
+            }
+        }
+    }
+
+    /// How one of its databases is reached.
+    pub fn url(&self, database: &str) -> String {
+        format!("postgres://atoll@127.0.0.1:{}/{database}", self.port)
+    }
+
+    /// The name of the database.
+    pub fn database(&self) -> &str {
+        self.target.database()
+    }
+
+    /// Its process, if it was started here.
+    pub fn process(&self) -> Option<u32> {
+        self.process.as_ref().map(Process::id)
+    }
+
+    /// The memory that its processes hold, in bytes, as far as `/proc` tells.
+    pub fn memory(&self) -> Option<u64> {
+        let pid = self.process()?;
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+        let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:"))?;
+        line.split_ascii_whitespace().next()?.parse::<u64>().ok().map(|kib| kib << 10)
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let child = &mut self.child;
+        // The number of one that has ended may be another's by now.
+        if !matches!(child.try_wait(), Ok(None)) {
+            return;
+        }
+        let asked = Command::new("kill").args([self.signal, &child.id().to_string()]).status();
+        let began = Instant::now();
+        while asked.is_ok() && began.elapsed() < STOP_TIMEOUT {
+            if !matches!(child.try_wait(), Ok(None)) {
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        let _ = child.kill();
+        let _ = child.wait();
+    }
+}
+
+/// The processor time that a process has used; NaN where `/proc` does not tell.
+pub fn processor_seconds(process: Option<u32>) -> f64 {
+    let used = || {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", process?)).ok()?;
+        // Behind its name: in user and in kernel mode, in hundredths of a second.
+        let ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
+        ticks.map(|ticks| ticks.parse::<f64>().ok()).sum::<Option<f64>>()
+    };
+    used().map_or(f64::NAN, |ticks| ticks / 100.0)
+}
+
+/// The directory of PostgreSQL's programs.
+pub fn postgres_bin(given: Option<&Path>) -> Result<PathBuf, ServerError> {
+    if let Some(given) = given {
+        return Ok(given.to_owned());
+    }
+    let mut found: Vec<PathBuf> = glob::glob("/usr/lib/postgresql/*/bin/postgres")
+        .map(|paths| paths.flatten().filter_map(|p| p.parent().map(Path::to_owned)).collect())
+        .unwrap_or_default();
+    // 15 is the version that the figures are promised against.
+    found.sort_by_key(|p| p.components().any(|c| c.as_os_str() == "15"));
+    found.pop().ok_or(ServerError::NoPostgres)
+}
+
+/// For root: the user that PostgreSQL runs as, made the owner of `directory`.
+pub fn postgres_user(directory: &Path) -> Result<Option<(u32, u32)>, ServerError> {
+    use std::os::unix::fs::{MetadataExt, chown};
+    if std::fs::metadata("/proc/self").map(|m| m.uid()).unwrap_or(1) != 0 {
+        return Ok(None);
+    }
+    let passwd = std::fs::read_to_string("/etc/passwd")?;
+    let fields = passwd.lines().find_map(|l| l.strip_prefix("postgres:")).ok_or(ServerError::NoUser)?;
+    let mut ids = fields.split(':').skip(1).map(str::parse::<u32>);
+    match (ids.next(), ids.next()) {
+        (Some(Ok(uid)), Some(Ok(gid))) => {
+            chown(directory, Some(uid), Some(gid))?;
+            Ok(Some((uid, gid)))
+        }
+        _ => Err(ServerError::NoUser),
+    }
+}

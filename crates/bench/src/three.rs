@@ -1,0 +1,54 @@
+//! A cluster of three processes on this machine, and how servers are asked and waited for.
+
+use std::time::{Duration, Instant};
+
+use atoll_cli::free_port::free_port;
+
+use super::servers::Server;
+use super::{BenchError, wrong};
+
+/// How long servers may take for what they do by themselves.
+pub const PATIENCE: Duration = Duration::from_secs(60);
+/// The sites of three nodes.
+pub const NODE_SITES: [&str; 3] = ["main", "node2", "node3"];
+
+/// Tries until it succeeds.
+pub async fn until<T>(mut attempt: impl AsyncFnMut() -> Result<T, BenchError>) -> Result<T, BenchError> {
+    let began = Instant::now();
+    loop {
+        match attempt().await {
+            Err(_) if began.elapsed() < PATIENCE => tokio::time::sleep(Duration::from_millis(50)).await,
+            outcome => return outcome,
+        }
+    }
+}
+
+/// The first value of each row of an answer.
+pub async fn ask(server: &Server, sql: &str) -> Result<Vec<String>, BenchError> {
+    let mut client = server.target.connect().await?;
+    let rows = client.query(sql).await?.rows;
+    client.close().await;
+    Ok(rows.iter().map(|row| row.get(0).unwrap_or_default().into_owned()).collect())
+}
+
+/// Fails unless a query counts so many.
+pub async fn counts(server: &Server, sql: &str, expected: usize) -> Result<(), BenchError> {
+    let found = ask(server, sql).await?.concat();
+    if found == expected.to_string() { Ok(()) } else { Err(wrong(format!("{sql}: {found}, not {expected}"))) }
+}
+
+/// Starts a cluster of three nodes, which share `memory` bytes.
+pub async fn nodes(memory: u64) -> Result<Vec<Server>, BenchError> {
+    let (mut nodes, first) = (vec![], format!("127.0.0.1:{}", free_port()?));
+    let share = (memory / NODE_SITES.len() as u64).to_string();
+    for id in 1..=NODE_SITES.len() {
+        let (number, own) = (id.to_string(), format!("127.0.0.1:{}", free_port()?));
+        let place: &[&str] = if id == 1 { &[&first] } else { &[&own, "--join", &first] };
+        let flags: &[&str] = &["--limits-total-memory", &share, "--node-id", &number, "--cluster-addr"];
+        nodes.push(Server::atoll_with(&[flags, place].concat()).await?);
+    }
+    for node in &nodes {
+        until(async || counts(node, "SELECT count(*) FROM atoll.sites", NODE_SITES.len()).await).await?;
+    }
+    Ok(nodes)
+}

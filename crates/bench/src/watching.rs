@@ -1,0 +1,72 @@
+//! What it costs to watch a server: statistics, metrics that are scraped each second, and a console that is open.
+//!
+//! Invariant: what is compared is the processor time of the server for a statement of `pgbench -S`, in rounds that alternate.
+
+use std::time::Duration;
+
+use atoll_cli::term;
+use serde_json::json;
+
+use super::BenchError;
+use super::http::Http;
+use super::pgbench::{self, Layout, Options};
+use super::report::{Table, median};
+use super::servers::{Server, processor_seconds};
+
+/// What the console's first screen asks, and every how many seconds.
+const CONSOLE: [(u32, &str); 9] = [
+    (2, "SELECT * FROM atoll.nodes ORDER BY node"),
+    (
+        2,
+        "SELECT name, engine, node, state FROM atoll.sites JOIN atoll.site_states ON site = name ORDER BY node, site_id",
+    ),
+    (2, "SELECT fragment_id, table_name, site, state FROM atoll.replicas"),
+    (5, "SELECT * FROM atoll.history WHERE began > now() - interval '15 minutes' AND seconds >= 1 ORDER BY began"),
+    (10, "SELECT * FROM atoll.moves ORDER BY started_at DESC LIMIT 20"),
+    (10, "SELECT * FROM atoll.consumers"),
+    (10, "SELECT * FROM atoll.materialized_views WHERE last_error IS NOT NULL"),
+    (10, "SELECT * FROM atoll.in_doubt"),
+    (10, "SELECT current_user"),
+];
+
+/// Runs it.
+pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
+    let servers = [Server::atoll_with(&["--statistics", "false"]).await?, Server::atoll().await?];
+    for server in &servers {
+        pgbench::fill(server, Layout::all(""), options.scale).await?;
+    }
+    let mut micros = [vec![], vec![]];
+    for round in 0..options.rounds {
+        term::say(format_args!("watching: round {} of {}", round + 1, options.rounds));
+        for (at, server) in servers.iter().enumerate() {
+            let watcher = tokio::spawn(watch(server.http_port, if at == 1 { options.seconds } else { 0 }));
+            let before = processor_seconds(server.process());
+            let figures = pgbench::once(server, options.bin, &["-S", "-M", "prepared", "-c", "8"], options.seconds)?;
+            let used = processor_seconds(server.process()) - before;
+            micros[at].push(used * 1e6 / (figures.tps * f64::from(options.seconds)));
+            watcher.await.map_err(|error| BenchError::Wrong(error.to_string()))??;
+        }
+    }
+    let header = ["server", "processor µs for a statement", "least", "most", "more"];
+    let mut table = Table::new("Watching a server under pgbench -S", &header);
+    for (name, rounds) in ["statistics off, not watched", "statistics, metrics and console"].into_iter().zip(&micros) {
+        let spread = [f64::min, f64::max].map(|pick| rounds.iter().copied().fold(f64::NAN, pick));
+        let figures = [median(rounds)].into_iter().chain(spread).map(|micros| format!("{micros:.2}"));
+        let more = format!("{:+.1} %", 100.0 * (median(rounds) / median(&micros[0]) - 1.0));
+        table.row([name.to_owned()].into_iter().chain(figures).chain([more]));
+    }
+    table.note(format!("Median of {} rounds of {} s, in turn; prepared, 8 clients.", options.rounds, options.seconds));
+    Ok(table)
+}
+
+async fn watch(port: u16, seconds: u32) -> Result<(), BenchError> {
+    let (mut http, mut clock) = (Http::connect(port).await?, tokio::time::interval(Duration::from_secs(1)));
+    for second in 0..seconds {
+        clock.tick().await;
+        http.get("/metrics").await?;
+        for (_, query) in CONSOLE.iter().filter(|(period, _)| second % period == 0) {
+            http.post("/query", &json!({"query": query})).await?;
+        }
+    }
+    Ok(())
+}

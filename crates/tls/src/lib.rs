@@ -1,0 +1,164 @@
+//! Encryption of a connection to a server, with libpq's meaning of `sslmode`.
+//!
+//! `prefer` (the default) and `require` encrypt, but trust any certificate: they keep out those who listen, not those who
+//! stand between. With `sslrootcert`, its authority must have signed the certificate; `verify-full` wants it to be the host's as well.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use tokio_rustls::rustls::client::WebPkiServerVerifier;
+use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::{
+    self, CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
+};
+
+/// What a connection string says about certificates, beyond what the driver's parser knows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Options {
+    /// The file of the authority that must have signed the server's certificate.
+    pub root: Option<String>,
+    /// Whether the certificate must be good and for the host that was named.
+    pub verify: bool,
+}
+
+impl Options {
+    /// Takes `sslrootcert` and `sslmode=verify-full` out of a URL; what is left is for the driver's parser.
+    ///
+    /// # Errors
+    /// What is not supported, or missing, in words.
+    pub fn take(url: &str) -> Result<(Self, String), String> {
+        let Some((head, query)) = url.split_once('?').filter(|_| url.contains("://")) else {
+            return Ok((Self::default(), url.to_owned()));
+        };
+        let (mut options, mut rest, mut signed) = (Self::default(), Vec::new(), false);
+        for parameter in query.split('&') {
+            match parameter.split_once('=') {
+                Some(("sslrootcert", file)) => options.root = Some(file.to_owned()),
+                Some(("sslmode", "verify-full")) => {
+                    options.verify = true;
+                    rest.push("sslmode=require");
+                }
+                Some(("sslmode", "verify-ca")) => {
+                    signed = true;
+                    rest.push("sslmode=require");
+                }
+                _ => rest.push(parameter),
+            }
+        }
+        if (options.verify || signed) && options.root.is_none() {
+            return Err("sslmode=verify-full and verify-ca need sslrootcert=FILE".into());
+        }
+        let separator = if rest.is_empty() { "" } else { "?" };
+        Ok((options, format!("{head}{separator}{}", rest.join("&"))))
+    }
+
+    /// What rustls needs to know.
+    ///
+    /// # Errors
+    /// What is wrong with the authority's file, which is named.
+    pub fn client_config(&self) -> Result<ClientConfig, String> {
+        let provider = Arc::new(ring::default_provider());
+        let builder = ClientConfig::builder_with_provider(provider.clone())
+            .with_safe_default_protocol_versions()
+            .map_err(|e| e.to_string())?;
+        let authority = match &self.root {
+            Some(file) => {
+                let authority = roots(Path::new(file))?;
+                if self.verify {
+                    return Ok(builder.with_root_certificates(authority).with_no_client_auth());
+                }
+                let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(authority), provider.clone());
+                Some(verifier.build().map_err(|e| format!("{file}: {e}"))?)
+            }
+            None => None,
+        };
+        let verifier = Arc::new(AnyHost { authority, provider });
+        Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
+    }
+}
+
+/// Reads the certificates of trusted authorities from a PEM file.
+///
+/// # Errors
+/// The file cannot be read, or contains no valid certificate.
+pub fn roots(file: &Path) -> Result<RootCertStore, String> {
+    let fail = |e: &dyn std::fmt::Display| format!("{}: {e}", file.display());
+    let mut store = RootCertStore::empty();
+    for certificate in CertificateDer::pem_file_iter(file).map_err(|e| fail(&e))? {
+        store.add(certificate.map_err(|e| fail(&e))?).map_err(|e| fail(&e))?;
+    }
+    if store.is_empty() {
+        return Err(fail(&"no certificate in it"));
+    }
+    Ok(store)
+}
+
+/// Trusts certificates whatever host they name: those that an authority has signed, or, without one, any. The server has to hold the certificate's key.
+#[derive(Debug)]
+struct AnyHost {
+    authority: Option<Arc<WebPkiServerVerifier>>,
+    provider: Arc<CryptoProvider>,
+}
+
+impl ServerCertVerifier for AnyHost {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        between: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let Some(authority) = &self.authority else { return Ok(ServerCertVerified::assertion()) };
+        // The name is looked at last, when everything else is right.
+        match authority.verify_server_cert(certificate, between, name, ocsp, now) {
+            Err(rustls::Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+            )) => Ok(ServerCertVerified::assertion()),
+            verified => verified,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Options;
+
+    #[test]
+    fn options_are_taken_out_of_the_url() {
+        let take = |url: &str| Options::take(url);
+        assert_eq!(take("postgres://h/d"), Ok((Options::default(), "postgres://h/d".into())));
+        let strict = Options { root: Some("ca.pem".into()), verify: true };
+        assert_eq!(
+            take("postgres://h/d?sslmode=verify-full&sslrootcert=ca.pem&connect_timeout=3"),
+            Ok((strict, "postgres://h/d?sslmode=require&connect_timeout=3".into()))
+        );
+        assert!(take("postgres://h/d?sslmode=verify-full").is_err());
+        assert!(take("postgres://h/d?sslmode=verify-ca").is_err());
+    }
+}
