@@ -6,7 +6,7 @@ use crate::ownership::Ownership;
 use crate::term::Links;
 use crate::written::Written;
 use atoll_model::{
-    Catalog, CatalogCommand, ClusterId, Error, ErrorKind, NewFragmentation, NewTable, NodeId, Result,
+    Catalog, CatalogCommand, ClusterId, Error, ErrorKind, NewFragmentation, NewTable, NodeId, Replication, Result,
     Site as Definition, SiteEngine, SiteId,
 };
 use atoll_ports::cluster::NodeInfo;
@@ -238,8 +238,12 @@ impl Sites {
         };
         let embedded = catalog.sites.values().filter(|site| site.engine == SiteEngine::Embedded);
         let (lost, there): (Vec<_>, Vec<_>) = embedded.partition(|site| is_lost(site));
+        let mut there: Vec<SiteId> = there.into_iter().map(|site| site.id).collect();
+        if table.replicas > 1 || table.replication == Replication::Quorum {
+            there = catalog.one_site_per_node(there);
+        }
         if !lost.is_empty() && !there.is_empty() && there.len() >= table.replicas as usize {
-            table.sites = there.into_iter().map(|site| site.name.clone()).collect();
+            table.sites = there.into_iter().map(|site| catalog.site_name(site)).collect();
         }
     }
 

@@ -126,6 +126,28 @@ fn any_node_of_the_demo_may_die() -> TestResult {
     Ok(())
 }
 
+/// The demo has five sites on three nodes.
+#[test]
+fn replicas_of_new_tables_are_on_different_nodes() -> TestResult {
+    let demo = Demo::start()?;
+    let mut client = Client::connect(demo.nodes[0].sql, "atoll", "atoll")?;
+    for (table, options) in [
+        ("by_quorum", "replication = 'quorum'"),
+        ("hashed_quorum", "replication = 'quorum', fragments = 2"),
+        ("whole", "replication = 'all'"),
+        ("paired", "replicas = 2, fragments = 5"),
+        ("no_leader", "replication = 'leaderless', replicas = 3, fragments = 5"),
+    ] {
+        client.query(&format!("CREATE TABLE {table} (id int PRIMARY KEY) WITH ({options})"))?;
+        client.query(&format!("INSERT INTO {table} VALUES (1)"))?;
+    }
+    let on_one_node = "SELECT r.fragment_id FROM atoll.replicas r JOIN atoll.sites s ON s.name = r.site \
+        WHERE r.table_name IN ('whole', 'paired', 'no_leader') GROUP BY r.fragment_id, s.node HAVING count(*) > 1";
+    let shared = client.query(on_one_node)?.rows;
+    assert!(shared.is_empty(), "{shared:?}");
+    Ok(())
+}
+
 #[test]
 fn an_orderly_stop_is_no_trouble() -> TestResult {
     // Ctrl-C goes to all processes; a service manager tells the demo alone; somebody stops a node first.

@@ -10,6 +10,7 @@ mod alter;
 mod blobs;
 mod copies;
 mod create;
+mod default_sites;
 mod dependencies;
 mod endpoints;
 mod foreign;

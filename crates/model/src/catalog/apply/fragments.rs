@@ -8,8 +8,8 @@ use super::create::{check_indexable, is_of};
 use super::{limits, names};
 use crate::catalog::{Allocation, Catalog, Fragment, NamedObject, NewFragment, NewFragmentation, NewTable, Table};
 use crate::{
-    ColumnId, Error, ErrorKind, FragmentBounds, FragmentId, Fragmentation, RangeBound, RelationId, Result, SiteEngine,
-    SiteId, Value, compare_bounds,
+    ColumnId, Error, ErrorKind, FragmentBounds, FragmentId, Fragmentation, RangeBound, RelationId, Result, SiteId,
+    Value, compare_bounds,
 };
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -49,6 +49,7 @@ impl Catalog {
                 }
             }
             NewFragmentation::Copies => {
+                let sites = if allocation.sites.is_empty() { self.default_sites_of_whole_table(table) } else { sites };
                 let adopted = self.adopted(table, new.adopted.as_deref(), &sites, !new.foreign_keys.is_empty())?;
                 let fragment = Fragment {
                     id: FragmentId(self.fresh_id()?),
@@ -76,10 +77,10 @@ impl Catalog {
         }
     }
 
-    /// The sites of an allocation; all embedded ones when it names none.
+    /// The sites of an allocation; the default ones when it names none.
     pub(super) fn sites_of(&self, allocation: &Allocation) -> Result<Vec<SiteId>> {
         let sites: Vec<SiteId> = if allocation.sites.is_empty() {
-            self.sites.values().filter(|s| s.engine == SiteEngine::Embedded).map(|s| s.id).collect()
+            self.default_sites(allocation.replicas)
         } else {
             allocation.sites.clone()
         };

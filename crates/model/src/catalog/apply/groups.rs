@@ -133,7 +133,9 @@ impl Groups {
             ))
             .hint("Of a group that is there, ALTER SITE changes it."));
         }
-        let sites = self.catalog.sites_of(&Allocation { sites: named, replicas: 1 })?;
+        let sites =
+            if named.is_empty() { self.catalog.one_site_per_node(self.catalog.embedded_sites()) } else { named };
+        let sites = self.catalog.sites_of(&Allocation { sites, replicas: 1 })?;
         let replicas = match (&table.fragmentation, table.replicas) {
             (NewFragmentation::Copies, _) => sites.len() as u32,
             (_, 1) => REPLICAS,
@@ -145,6 +147,7 @@ impl Groups {
                 "replication = 'quorum' needs {needed} sites here, there are {}",
                 sites.len()
             ))
+            .detail("In a cluster, the members of a replica group must be on different nodes.")
             .hint("Start more nodes, make sites with CREATE SITE, or name some: WITH (sites = 'm1, m2, m3')."));
         }
         let mut groups = vec![];

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 mod access;
 mod copies;
+mod default_sites;
 mod groups;
 mod losses;
 mod succession;

@@ -1,0 +1,37 @@
+//! Chooses the sites of a table that names none.
+//!
+//! Invariant: the replicas of a fragment are on different nodes whenever there are enough nodes, because the sites of
+//! one node share a disk and fail together.
+
+use crate::catalog::{Catalog, Leaderless, Table, Topology};
+use crate::{SiteEngine, SiteId};
+use std::collections::BTreeSet;
+
+impl Catalog {
+    /// Keeps the first site of each node, and every site that is not on a node of a cluster.
+    pub fn one_site_per_node(&self, mut sites: Vec<SiteId>) -> Vec<SiteId> {
+        let mut nodes = BTreeSet::new();
+        sites.retain(|id| self.sites.get(id).and_then(|site| site.node()).is_none_or(|node| nodes.insert(node)));
+        sites
+    }
+
+    pub(super) fn embedded_sites(&self) -> Vec<SiteId> {
+        self.sites.values().filter(|site| site.engine == SiteEngine::Embedded).map(|site| site.id).collect()
+    }
+
+    /// The sites for fragments that have `replicas` replicas each.
+    pub(super) fn default_sites(&self, replicas: u32) -> Vec<SiteId> {
+        let per_node = self.one_site_per_node(self.embedded_sites());
+        if replicas > 1 && per_node.len() >= replicas as usize { per_node } else { self.embedded_sites() }
+    }
+
+    /// The sites of a table that has one fragment and no given number of replicas.
+    pub(super) fn default_sites_of_whole_table(&self, table: &Table) -> Vec<SiteId> {
+        match table.leaderless() {
+            // The edges may lead through any site.
+            Some(Leaderless { topology: Topology::Edges(_), .. }) => self.embedded_sites(),
+            Some(options) => self.default_sites(options.write_quorum.max(options.read_quorum).max(2)),
+            None => self.default_sites(2),
+        }
+    }
+}
