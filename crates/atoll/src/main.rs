@@ -14,6 +14,7 @@ mod directory;
 mod gauges;
 mod load;
 mod logging;
+mod manual;
 mod memory;
 mod password;
 mod placement;
@@ -32,7 +33,7 @@ use std::process::ExitCode;
 
 use atoll_cli::{client, free_port, term};
 use atoll_ports::session::STACK_BYTES;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -68,7 +69,7 @@ enum Command {
     Serve(Box<serve_args::ServeArgs>),
     /// Start three sites in one process, load the news data, show queries, stay up
     #[command(after_help = "Examples:\n  \
-        atoll demo                       a million readings, in a temporary directory\n  \
+        atoll demo                       the news data, in a temporary directory\n  \
         atoll demo --scale 0.01 --exit   a small one that ends by itself\n  \
         atoll demo --nodes 3             three processes, which are one cluster\n  \
         atoll demo --data news           keeps its data; the next start finds it\n  \
@@ -144,6 +145,15 @@ enum Command {
         atoll config --example > atoll.toml          a commented file with every default\n  \
         ATOLL_LOG_LEVEL=debug atoll config           what a server started now would use")]
     Config(Box<ConfigArgs>),
+    /// Print a completion script for a shell
+    #[command(after_help = "Examples:\n  \
+        source <(atoll completions bash)\n  \
+        atoll completions fish > ~/.config/fish/completions/atoll.fish")]
+    Completions(manual::CompletionsArgs),
+    /// Write the man pages of atoll and its subcommands
+    #[command(after_help = "Examples:\n  \
+        atoll man --dir ~/.local/share/man/man1")]
+    Man(manual::ManArgs),
 }
 
 #[derive(clap::Args)]
@@ -186,6 +196,8 @@ fn main() -> ExitCode {
                 atoll_bench::run(*args, host).await
             }
             Command::Config(args) => show_config(*args),
+            Command::Completions(args) => manual::completions(&args, Cli::command()),
+            Command::Man(args) => manual::man(&args, Cli::command()),
         }
     });
     // Blocking threads (a reader of standard input) must not keep a finished process alive.

@@ -26,13 +26,15 @@ use crate::placement::{self, Placement, SiteArg, SiteError};
 use crate::serve::StopSignals;
 use crate::sql::{Format, Piece, Printer, Splitter, Style};
 use crate::wiring::{self, RunningServer, StartError};
-use crate::{logging, memory, serve, term};
+use crate::{build_info, logging, memory, serve, term};
 use nodes::{NodeError, Nodes};
 
 const SCHEMA: &str = include_str!("news/schema.sql");
 const DERIVE: &str = include_str!("news/derive.sql");
 const QUERIES: &str = include_str!("news/queries.sql");
 
+/// A build that is not optimized loads less data, so that it still starts quickly.
+const DEFAULT_SCALE: f64 = if build_info::IS_OPTIMIZED { 1.0 } else { 0.05 };
 /// Connections that load at once.
 const JOBS: usize = 2;
 /// Rows of a result that are shown.
@@ -42,7 +44,7 @@ const SHOWN_ROWS: usize = 10;
 #[derive(Args, Debug)]
 pub struct DemoArgs {
     /// How much data: 1 is 10,000 users, 10,000 articles and 1,000,000 readings; fractions are allowed
-    #[arg(long, default_value_t = 1.0, value_name = "N", value_parser = scale)]
+    #[arg(long, default_value_t = DEFAULT_SCALE, value_name = "N", value_parser = scale)]
     scale: f64,
     /// Keep the database in this directory [default: a temporary one, removed at the end]
     #[arg(long, value_name = "DIR")]
@@ -116,6 +118,12 @@ pub async fn run(args: DemoArgs) -> ExitCode {
 
 async fn demo(args: DemoArgs) -> Result<(), DemoError> {
     let placement = Placement::of(&args.sites, &site_names())?;
+    if !build_info::IS_OPTIMIZED {
+        term::say(format_args!(
+            "This is not an optimized build: it is much slower, so the default --scale is {DEFAULT_SCALE} instead of 1.\n\
+             For full speed, use `cargo run --release -- demo`, which takes longer to build."
+        ));
+    }
     let mut signals = StopSignals::listen()?;
     // Dropped last, when the server has let go of it.
     let (data, _temporary) = match &args.data {

@@ -4,6 +4,7 @@ use atoll_e2e::server::{Atoll, PostgreSql, Server, atoll_command, free_port};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::path::Path;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
@@ -216,6 +217,14 @@ fn a_demo_ends_by_itself_with_its_answers() {
     let output = run(&mut demo());
     assert!(output.status.success(), "{}", text(&output));
     assert!(text(&output).contains("Beijing"), "{}", text(&output));
+    // The default scale suits the build, and a build that is not optimized says so. An explicit scale is used as given.
+    let help = text(&run(atoll().args(["demo", "--help"])));
+    let is_optimized = !help.contains("[default: 0.05]");
+    assert_eq!(text(&output).matches("not an optimized build").count(), usize::from(!is_optimized));
+    if let Some(profile) = Path::new(atoll().get_program()).parent() {
+        assert!(!profile.ends_with(if is_optimized { "debug" } else { "release" }), "{help}");
+    }
+    assert!(text(&output).contains(" 1,000 rows"), "{}", text(&output));
     // Again, on the data that is there.
     let output = run(&mut demo());
     assert!(output.status.success(), "{}", text(&output));

@@ -30,6 +30,7 @@ mod layering;
 mod leaderless;
 mod leaderless_example;
 mod load;
+mod manual;
 mod memory_defaults;
 mod monitoring;
 mod parameters;
