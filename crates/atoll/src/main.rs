@@ -4,18 +4,17 @@
 //! subcommands (`sql`, `load`, `bench`, and the demo's own queries) speak the PostgreSQL protocol like any other client.
 
 mod application;
-mod bench;
+mod build_info;
 mod cert;
-mod client;
 mod clock;
 mod cluster;
 mod config;
 mod demo;
 mod directory;
-mod free_port;
 mod gauges;
 mod load;
 mod logging;
+mod manual;
 mod memory;
 mod password;
 mod placement;
@@ -24,7 +23,6 @@ mod serve;
 mod serve_args;
 mod sql;
 mod status;
-mod term;
 mod txn;
 mod units;
 mod verify;
@@ -33,8 +31,9 @@ mod wiring;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
+use atoll_cli::{client, free_port, term};
 use atoll_ports::session::STACK_BYTES;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -43,7 +42,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Parser)]
 #[command(
     name = "atoll",
-    version,
+    version = build_info::VERSION,
     about = "One database out of many sites, behind the PostgreSQL protocol.",
     after_help = "Examples:\n  \
         atoll demo                          start three sites, load the news data, show queries, stay up\n  \
@@ -70,7 +69,7 @@ enum Command {
     Serve(Box<serve_args::ServeArgs>),
     /// Start three sites in one process, load the news data, show queries, stay up
     #[command(after_help = "Examples:\n  \
-        atoll demo                       a million readings, in a temporary directory\n  \
+        atoll demo                       the news data, in a temporary directory\n  \
         atoll demo --scale 0.01 --exit   a small one that ends by itself\n  \
         atoll demo --nodes 3             three processes, which are one cluster\n  \
         atoll demo --data news           keeps its data; the next start finds it\n  \
@@ -140,12 +139,21 @@ enum Command {
         atoll bench all > figures.md\n  \
         atoll bench tpch --tpch-scale 1 --rounds 5\n\n\
         Needs PostgreSQL's programs (postgres, initdb, pgbench) and a release build.")]
-    Bench(Box<bench::BenchArgs>),
+    Bench(Box<atoll_bench::BenchArgs>),
     /// Show the configuration
     #[command(after_help = "Examples:\n  \
         atoll config --example > atoll.toml          a commented file with every default\n  \
         ATOLL_LOG_LEVEL=debug atoll config           what a server started now would use")]
     Config(Box<ConfigArgs>),
+    /// Print a completion script for a shell
+    #[command(after_help = "Examples:\n  \
+        source <(atoll completions bash)\n  \
+        atoll completions fish > ~/.config/fish/completions/atoll.fish")]
+    Completions(manual::CompletionsArgs),
+    /// Write the man pages of atoll and its subcommands
+    #[command(after_help = "Examples:\n  \
+        atoll man --dir ~/.local/share/man/man1")]
+    Man(manual::ManArgs),
 }
 
 #[derive(clap::Args)]
@@ -183,8 +191,13 @@ fn main() -> ExitCode {
             Command::Status(args) => status::run(*args).await,
             Command::Cert(args) => cert::run(&args),
             Command::Verify(args) => verify::run(*args).await,
-            Command::Bench(args) => bench::run(*args).await,
+            Command::Bench(args) => {
+                let host = atoll_bench::Host { is_optimized: build_info::IS_OPTIMIZED, memory: memory::share(1).0 };
+                atoll_bench::run(*args, host).await
+            }
             Command::Config(args) => show_config(*args),
+            Command::Completions(args) => manual::completions(&args, Cli::command()),
+            Command::Man(args) => manual::man(&args, Cli::command()),
         }
     });
     // Blocking threads (a reader of standard input) must not keep a finished process alive.
