@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::memory::MemorySizes;
-use crate::units::{Addresses, ByteSize, Span};
+use crate::units::{Addresses, ByteSize, HostPort, Span};
 
 /// The commented example that `atoll config --example` prints.
 pub const EXAMPLE: &str = include_str!("example.toml");
@@ -21,6 +21,7 @@ pub struct ServeConfig {
     /// The directory that holds the catalog and the embedded sites.
     pub data: PathBuf,
     /// Where PostgreSQL clients connect.
+    #[serde(deserialize_with = "crate::units::deserialize_resolved")]
     pub sql_addr: SocketAddr,
     /// Where HTTP clients connect.
     pub http_addr: Addresses,
@@ -28,7 +29,8 @@ pub struct ServeConfig {
     pub password_file: Option<PathBuf>,
     /// This node's number in its cluster; without one, the process is a database by itself.
     pub node_id: Option<u16>,
-    /// Nodes of the cluster to join, as `host:port`. A node that knows no cluster and is given none founds one.
+    /// Nodes of the cluster to join, as `host:port`; may include this node. A node that knows no cluster founds one if
+    /// the list is empty, and otherwise waits for a cluster or for `atoll init`.
     pub join: Vec<String>,
     /// A node that knows no cluster waits until one takes it in, instead of founding one.
     pub spare: bool,
@@ -57,7 +59,7 @@ pub struct ServeConfig {
 #[serde(deny_unknown_fields, default)]
 pub struct ClusterConfig {
     /// Where this node listens for the others.
-    pub addr: SocketAddr,
+    pub addr: HostPort,
     /// Where the others find it, as `host:port`; `addr` when unset.
     pub advertise: Option<String>,
     /// The certificate authority of the cluster, in PEM. Given together with `cert` and `key`, or not at all.
@@ -74,6 +76,13 @@ pub struct ClusterConfig {
     pub election: Election,
     /// Whether this node compresses what it sends to the others.
     pub compress: bool,
+}
+
+impl ClusterConfig {
+    /// The address at which the other nodes reach this one.
+    pub fn advertised(&self) -> String {
+        self.advertise.clone().unwrap_or_else(|| self.addr.to_string())
+    }
 }
 
 /// Who is nominated to coordinate a cluster.
@@ -183,7 +192,7 @@ impl Default for ServeConfig {
 impl Default for ClusterConfig {
     fn default() -> Self {
         Self {
-            addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 7433)),
+            addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 7433)).into(),
             advertise: None,
             ca: None,
             cert: None,

@@ -14,6 +14,7 @@ mod demo;
 mod directory;
 mod free_port;
 mod gauges;
+mod init;
 mod load;
 mod logging;
 mod memory;
@@ -68,6 +69,13 @@ enum Command {
         atoll serve --node-id 2 --join db1:7433 --cluster-addr 10.0.0.2:7433    a node of a cluster\n  \
         ATOLL_SQL_ADDR=0.0.0.0:5433 atoll serve --data /var/lib/atoll")]
     Serve(Box<serve_args::ServeArgs>),
+    /// Found a cluster from running nodes that have the same join list
+    #[command(after_help = "Examples:\n  \
+        atoll init --config /etc/atoll/atoll.toml\n  \
+        atoll init --node-id 1 --join localhost:7001,localhost:7002,localhost:7003\n\n\
+        It takes the settings of any one node, and changes nothing if the cluster exists.\n\
+        Exit codes: 0 the cluster was founded or exists, 1 failed, 2 wrong usage.")]
+    Init(Box<init::InitArgs>),
     /// Start three sites in one process, load the news data, show queries, stay up
     #[command(after_help = "Examples:\n  \
         atoll demo                       a million readings, in a temporary directory\n  \
@@ -170,6 +178,7 @@ fn main() -> ExitCode {
     let code = runtime.block_on(async {
         match cli.command {
             Command::Serve(args) => serve::run(*args).await,
+            Command::Init(args) => init::run(*args).await,
             Command::Demo(args) => demo::run(*args).await,
             Command::Up(args) => application::up(args).await,
             Command::Restart(args) => application::restart(args).await,

@@ -13,7 +13,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::config::ServeConfig;
 use crate::serve_args::{ServeArgs, unknown_variables};
 use crate::units::Addresses;
-use crate::wiring::{self, RunningServer};
+use crate::wiring::{self, RunningServer, StartError};
 use crate::{logging, term};
 
 /// Signals that come so close together are one request: a shell tells all processes that it has started together, and one of these may pass it on.
@@ -78,7 +78,7 @@ async fn serve(config: &ServeConfig) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let server = tokio::select! {
+    let mut server = tokio::select! {
         started = wiring::start(config) => match started {
             Ok(server) => server,
             Err(error) => {
@@ -91,14 +91,14 @@ async fn serve(config: &ServeConfig) -> ExitCode {
             return ExitCode::SUCCESS;
         }
     };
-    tracing::info!(
-        sql = %server.sql_addr(),
-        http = %Addresses::from(server.http_addrs()),
-        data = %config.data.display(),
-        version = env!("CARGO_PKG_VERSION"),
-        "ready"
-    );
-    let name = signals.next().await;
+    let name = tokio::select! {
+        biased;
+        error = announce(&mut server, config) => {
+            term::fail(format_args!("cannot start: {error}"));
+            return ExitCode::FAILURE;
+        }
+        name = signals.next() => name,
+    };
     tracing::info!(signal = name, grace = %config.shutdown_grace, "stopping");
     if stop(server, config, signals.again()).await {
         tracing::info!("stopped");
@@ -106,6 +106,19 @@ async fn serve(config: &ServeConfig) -> ExitCode {
         tracing::warn!("stopped without waiting for every statement to end");
     }
     ExitCode::SUCCESS
+}
+
+/// Logs that the server is ready, which a node may have to wait for. Returns only if the node cannot join its cluster.
+async fn announce(server: &mut RunningServer, config: &ServeConfig) -> StartError {
+    let (sql, http) = (server.sql_addr(), Addresses::from(server.http_addrs()));
+    if server.is_waiting() {
+        tracing::info!(%sql, %http, "listening");
+    }
+    if let Err(error) = server.until_started().await {
+        return error;
+    }
+    tracing::info!(%sql, %http, data = %config.data.display(), version = env!("CARGO_PKG_VERSION"), "ready");
+    std::future::pending().await
 }
 
 /// Shuts `server` down; false when the time of grace ran out, or `impatient` came, before it had ended.

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::config::{ConfigError, Election, LogFormat, ServeConfig};
-use crate::units::{Addresses, ByteSize, Span};
+use crate::units::{Addresses, ByteSize, HostPort, Span};
 
 /// The settings of a server, as flags.
 #[derive(Args, Clone, Debug, Default)]
@@ -22,7 +22,7 @@ pub struct ServeArgs {
     #[arg(long, env = "ATOLL_DATA", value_name = "DIR")]
     pub data: Option<PathBuf>,
     /// Listen for PostgreSQL clients here [default: 127.0.0.1:5433]
-    #[arg(long, env = "ATOLL_SQL_ADDR", value_name = "HOST:PORT")]
+    #[arg(long, env = "ATOLL_SQL_ADDR", value_name = "HOST:PORT", value_parser = crate::units::resolve)]
     pub sql_addr: Option<SocketAddr>,
     /// Listen for HTTP clients here, or at several addresses with commas between them [default: 127.0.0.1:8080]
     #[arg(long, env = "ATOLL_HTTP_ADDR", value_name = "HOST:PORT")]
@@ -33,7 +33,7 @@ pub struct ServeArgs {
     /// This node's number in its cluster; without one, a database by itself
     #[arg(long, env = "ATOLL_NODE_ID", value_name = "N")]
     pub node_id: Option<u16>,
-    /// Join the cluster of this node (repeatable); without one, found a cluster
+    /// Join the cluster of these nodes (repeatable, or separated by commas); without any, found a cluster
     #[arg(long, env = "ATOLL_JOIN", value_name = "HOST:PORT", value_delimiter = ',')]
     pub join: Option<Vec<String>>,
     /// Wait until ADD NODE takes this node into a cluster, instead of founding one
@@ -41,7 +41,7 @@ pub struct ServeArgs {
     spare: Option<bool>,
     /// Listen for other nodes here [default: 127.0.0.1:7433]
     #[arg(long, visible_alias = "listen", env = "ATOLL_CLUSTER_ADDR", value_name = "HOST:PORT")]
-    pub cluster_addr: Option<SocketAddr>,
+    pub cluster_addr: Option<HostPort>,
     /// Have other nodes find this one here [default: the address it listens on]
     #[arg(long, env = "ATOLL_CLUSTER_ADVERTISE", value_name = "HOST:PORT")]
     cluster_advertise: Option<String>,
@@ -152,6 +152,7 @@ impl ServeArgs {
         set(&mut c.password_file, self.password_file.map(Some));
         set(&mut c.node_id, self.node_id.map(Some));
         set(&mut c.join, self.join);
+        c.join = split_join_list(c.join);
         set(&mut c.spare, self.spare);
         if self.cluster_addr.is_some() && c.node_id.is_none() {
             return Err(ConfigError::Invalid(
@@ -191,6 +192,18 @@ impl ServeArgs {
         c.validate()?;
         Ok(c)
     }
+}
+
+/// Splits entries at commas, and removes blanks and repetitions. A list with only blank entries stays as it is, so that
+/// an unset variable in a deployment template does not make the node found a cluster.
+fn split_join_list(entries: Vec<String>) -> Vec<String> {
+    let mut addresses: Vec<String> = Vec::new();
+    for address in entries.iter().flat_map(|entry| entry.split(',')).map(str::trim) {
+        if !address.is_empty() && !addresses.iter().any(|known| known == address) {
+            addresses.push(address.to_owned());
+        }
+    }
+    if addresses.is_empty() { entries } else { addresses }
 }
 
 /// The variables of this process that start with `ATOLL_` and set nothing: most likely misspelt.
@@ -236,8 +249,15 @@ mod tests {
             let cluster_addr = Some("127.0.0.1:7000".parse().expect("an address"));
             ServeArgs { node_id, cluster_addr, ..ServeArgs::default() }.resolve()
         };
-        assert_eq!(of(Some(1)).expect("a node").cluster.addr.port(), 7000);
+        assert_eq!(of(Some(1)).expect("a node").cluster.advertised(), "127.0.0.1:7000");
         assert!(of(None).expect_err("no node").to_string().contains("--sql-addr"));
+    }
+
+    #[test]
+    fn a_join_list_may_have_commas_and_blanks() {
+        let split = |entries: &[&str]| split_join_list(entries.iter().map(|entry| (*entry).to_owned()).collect());
+        assert_eq!(split(&["a:1, b:2,", " c:3", "a:1"]), ["a:1", "b:2", "c:3"]);
+        assert_eq!(split(&[""]), [""]);
     }
 
     #[test]

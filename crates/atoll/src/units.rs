@@ -3,7 +3,7 @@
 //! Invariant: what is printed parses back to the same value, so that the example configuration is the defaults.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -147,9 +147,62 @@ impl FromStr for Addresses {
     type Err = String;
 
     fn from_str(s: &str) -> Result<Self, String> {
-        let one = |s: &str| s.trim().parse().map_err(|_| format!("`{s}` is not an address such as `127.0.0.1:8080`"));
-        s.split(',').map(one).collect::<Result<_, _>>().map(Self)
+        s.split(',').map(resolve).collect::<Result<_, _>>().map(Self)
     }
+}
+
+/// An IP address or a host name, with a port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostPort(String);
+
+impl HostPort {
+    /// The address to listen on. For a host name, that is its first IPv4 address if it has one. The lookup blocks.
+    pub fn resolve(&self) -> Result<SocketAddr, String> {
+        let found = self.0.to_socket_addrs().map_err(|error| format!("could not resolve `{self}`: {error}"))?;
+        found.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| format!("could not resolve `{self}`: it has no address"))
+    }
+}
+
+impl From<SocketAddr> for HostPort {
+    fn from(address: SocketAddr) -> Self {
+        HostPort(address.to_string())
+    }
+}
+
+impl fmt::Display for HostPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl FromStr for HostPort {
+    type Err = String;
+
+    fn from_str(s: &str) -> Result<Self, String> {
+        let s = s.trim();
+        if let Ok(address) = s.parse::<SocketAddr>() {
+            return Ok(address.into());
+        }
+        // A name needs a letter: the resolver would take a mistyped IP address such as `10.0.1` for another one.
+        let is_name = |host: &str| {
+            host.contains(|c: char| c.is_ascii_alphabetic())
+                && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
+        };
+        match s.split_once(':') {
+            Some((host, port)) if is_name(host) && port.parse::<u16>().is_ok() => Ok(HostPort(s.to_owned())),
+            _ => Err(format!("`{s}` is not an address such as `127.0.0.1:8080` or `localhost:8080`")),
+        }
+    }
+}
+
+/// Parses and resolves an address to listen on.
+pub fn resolve(text: &str) -> Result<SocketAddr, String> {
+    text.parse::<HostPort>()?.resolve()
+}
+
+/// Does the same as [`resolve`] for a setting in a file.
+pub fn deserialize_resolved<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SocketAddr, D::Error> {
+    HostPort::deserialize(deserializer)?.resolve().map_err(de::Error::custom)
 }
 
 fn split_number(s: &str) -> (&str, &str) {
@@ -190,6 +243,7 @@ macro_rules! as_text {
 
 as_text!(ByteSize, "a size such as \"64 MiB\"", |n| Ok::<_, String>(ByteSize(n)));
 as_text!(Addresses, "an address such as \"127.0.0.1:8080\"", |_| Err("an address has a host and a port"));
+as_text!(HostPort, "an address such as \"127.0.0.1:8080\"", |_| Err("an address has a host and a port"));
 as_text!(Span, "a duration such as \"30s\"", |n: u64| n.to_string().parse::<Span>());
 
 #[cfg(test)]
@@ -215,9 +269,16 @@ mod tests {
         let addresses: Addresses = "127.0.0.1:8081, [::1]:8082".parse().expect("two addresses");
         assert_eq!((addresses.all().len(), addresses.first().port()), (2, 8081));
         assert_eq!(addresses.to_string().parse(), Ok(addresses));
-        for bad in ["", "127.0.0.1", "127.0.0.1:8081,", "localhost:1"] {
+        for bad in ["", "127.0.0.1", "127.0.0.1:8081,", "localhost", "localhost:x", ":1", "10.0.1:1"] {
             assert!(bad.parse::<Addresses>().is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn host_names_are_kept_and_resolved() {
+        let address: HostPort = "localhost:7433".parse().expect("a host name and a port");
+        assert_eq!(address.to_string(), "localhost:7433");
+        assert_eq!(address.resolve(), Ok(SocketAddr::from(([127, 0, 0, 1], 7433))));
     }
 
     #[test]

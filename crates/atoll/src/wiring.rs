@@ -86,6 +86,19 @@ impl RunningServer {
         self.front.http_addrs()
     }
 
+    /// True if this is a node that has opened its listeners, but still waits to become a member of a cluster.
+    pub fn is_waiting(&self) -> bool {
+        matches!(&self.runs, Runs::Member(member) if member.is_waiting())
+    }
+
+    /// Returns when the server no longer [waits](Self::is_waiting), or with the reason why it cannot start.
+    pub async fn until_started(&mut self) -> Result<(), StartError> {
+        if let Runs::Member(member) = &mut self.runs {
+            member.until_started().await?;
+        }
+        Ok(())
+    }
+
     /// Stops accepting connections, lets running statements end, and closes the storage.
     pub async fn shutdown(self) {
         if let Runs::Member(member) = &self.runs {

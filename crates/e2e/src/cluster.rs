@@ -190,6 +190,18 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Prepares directories and ports for this many nodes, without starting any.
+    ///
+    /// # Errors
+    /// Those of the operating system.
+    pub fn unstarted(count: usize) -> io::Result<Self> {
+        let directory = tempfile::Builder::new().prefix("atoll-cluster-").tempdir()?;
+        let (nodes, turn) = (vec![], AtomicUsize::new(0));
+        let mut cluster = Cluster { nodes, turn, network: None, begins_earlier: false, _directory: directory };
+        (0..count).try_for_each(|_| cluster.prepare_another(&|_| vec![]))?;
+        Ok(cluster)
+    }
+
     /// Starts one more node that waits for a cluster, and has this one take it in.
     ///
     /// # Errors
@@ -207,6 +219,11 @@ impl Cluster {
     }
 
     fn begin_another(&mut self, settings: &dyn Fn(&Node) -> Settings) -> io::Result<()> {
+        self.prepare_another(settings)?;
+        self.launch(self.size())
+    }
+
+    fn prepare_another(&mut self, settings: &dyn Fn(&Node) -> Settings) -> io::Result<()> {
         let id = self.nodes.len() + 1;
         let directory = self._directory.path().join(format!("node-{id}"));
         std::fs::create_dir(&directory)?;
@@ -224,7 +241,7 @@ impl Cluster {
         own.extend(settings(&node));
         node.settings = own;
         self.nodes.push(node);
-        self.launch(id)
+        Ok(())
     }
 
     /// The network of a cluster whose nodes are apart.

@@ -3,6 +3,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | [`consensus`] | the values that all nodes must agree on, replicated by Raft: the node's own values (catalog, decisions, positions of sequences), the members, the register of the coordinator |
+//! | [`bootstrap`] | founds a cluster on request, if all nodes of a join list are blank |
 //! | [`membership`] | drives [`atoll_protocol::membership`]: who is there, and who lives |
 //! | [`marks`] | drives [`atoll_protocol::marks`]: detects a store that is empty or older than the cluster remembers |
 //! | [`coordinator`] | drives [`atoll_protocol::election`]: which node runs transactions, in which epoch |
@@ -12,6 +13,7 @@
 //!
 //! Invariant: whatever is decided in a coordinator's name is written in its epoch, and an epoch that is over writes nothing.
 
+pub mod bootstrap;
 mod clock;
 pub mod consensus;
 pub mod coordinator;

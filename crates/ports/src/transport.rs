@@ -67,6 +67,8 @@ pub enum Service {
     Leaderless,
     /// The high-water marks of the nodes' stores.
     Marks,
+    /// Whether the node belongs to a cluster, and the request to found one.
+    Bootstrap,
 }
 
 impl Service {
@@ -81,6 +83,7 @@ impl Service {
         Service::Groups,
         Service::Leaderless,
         Service::Marks,
+        Service::Bootstrap,
     ];
 
     /// Its name on the wire: never changed.
@@ -95,6 +98,7 @@ impl Service {
             Service::Groups => "groups",
             Service::Leaderless => "leaderless",
             Service::Marks => "marks",
+            Service::Bootstrap => "bootstrap",
         }
     }
 

@@ -5,6 +5,7 @@ mod certificates;
 mod conversations;
 mod detours;
 mod faults;
+mod misdirected;
 mod proxy;
 mod questions;
 mod world;

@@ -1,16 +1,26 @@
 //! How a node becomes a member of a cluster: it founds one, joins one, rejoins its own, or is a member already.
 //!
-//! Invariant: a node founds a cluster only after it has listened for a cluster that it already belongs to.
+//! Invariant: a node with a join list founds a cluster only at the request of `atoll init`. A node without one does so
+//! only after it has listened for a cluster that it already belongs to.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use atoll_model::{ClusterId, NodeId, Result};
+use atoll_front::Availability;
+use atoll_model::{ClusterId, Error, NodeId, Result};
 use atoll_node::membership;
+use atoll_peers::bootstrap::Bootstrap;
 use atoll_peers::consensus::Consensus;
 use atoll_peers::marks::{FormerCluster, LISTEN_TIME, Marks, Phase};
 use atoll_ports::site::Site;
+use tokio::sync::watch;
+use tokio::time::Instant;
 
+use super::waiting;
 use crate::config::ServeConfig;
+
+/// How long a step of joining may take before the node reports that it waits.
+const EXPLAIN_DELAY: Duration = Duration::from_secs(1);
 
 /// What a node needs to enter a cluster.
 pub(super) struct Entry<'a> {
@@ -20,6 +30,9 @@ pub(super) struct Entry<'a> {
     /// An embedded site, for the values that the node keeps outside of Raft.
     pub(super) own: Arc<dyn Site>,
     pub(super) marks: &'a Marks,
+    pub(super) bootstrap: &'a Bootstrap,
+    /// Where clients find the reason why the node does not serve them yet.
+    pub(super) place: &'a watch::Sender<Availability>,
     /// Makes the transport reject other clusters.
     pub(super) set_cluster: &'a (dyn Fn(ClusterId) + Send + Sync),
 }
@@ -50,44 +63,60 @@ impl Entry<'_> {
     pub(super) async fn enter(&self, consensus: &Consensus) -> Result<ClusterId> {
         let members = consensus.members();
         let known = members.iter().filter(|member| member.node != self.me).map(|member| member.address.clone());
-        let mut seeds: Vec<String> = known.chain(self.config.join.iter().cloned()).collect();
+        let listed = self.config.join.iter().filter(|address| *address != self.address).cloned();
+        let mut seeds: Vec<String> = known.chain(listed).collect();
+        let for_admission = || waiting::for_admission(self.me, self.marks);
         if let Some(former) = self.marks.rejoins() {
             seeds.extend(self.addresses_of(former));
-            return self.join(consensus, &seeds).await;
+            return self.explain(for_admission, self.join(consensus, &seeds)).await;
         }
+        let has_entered = membership::has_entered(&*self.own).await?;
         if let Some(cluster) = consensus.cluster() {
-            let has_moved = members.iter().any(|member| member.node == self.me && member.address != self.address);
-            if has_moved {
+            if members.iter().any(|member| member.node == self.me && member.address != self.address) {
                 tracing::info!(address = self.address, "telling the others of this node's new address");
-            }
-            if has_moved || !membership::has_entered(&*self.own).await? {
-                self.join(consensus, &seeds).await?;
+                self.explain(waiting::for_new_address, self.join(consensus, &seeds)).await?;
+            } else if !has_entered {
+                self.explain(for_admission, self.join(consensus, &seeds)).await?;
             }
             return Ok(cluster);
         }
-        if seeds.is_empty() && !self.config.spare {
+        // A node that joins is marked as not having entered before it gets a log. A founder never is.
+        let was_founding = has_entered && members.len() == 1 && members[0].node == self.me;
+        if was_founding || (seeds.is_empty() && self.config.join.is_empty() && !self.config.spare) {
             return self.found(consensus).await;
         }
         membership::check_fresh(&*self.own).await?;
-        if seeds.is_empty() {
+        if seeds.is_empty() && self.config.spare {
             seeds = self.wait_for_invitation(consensus).await;
         }
+        let awaits_init = members.is_empty() && !self.config.spare;
+        let for_cluster = || if awaits_init { waiting::for_cluster(self.me, self.marks) } else { for_admission() };
+        let cluster = tokio::select! {
+            biased;
+            cluster = self.explain(for_cluster, consensus.cluster_of(&seeds)) => cluster?,
+            () = self.bootstrap.wait_for_init(), if awaits_init => return self.found(consensus).await,
+        };
         membership::mark(&*self.own, false).await?;
         tracing::info!(through = ?seeds, "joining a cluster");
         // Another cluster, to which a node at this address has belonged, may still send it requests.
-        let cluster = consensus.cluster_of(&seeds).await?;
         cluster.inspect(|cluster| (self.set_cluster)(*cluster));
         self.marks.begin_joining(cluster).await?;
-        self.join(consensus, &seeds).await
+        self.explain(for_admission, self.join(consensus, &seeds)).await
     }
 
+    /// Founds a cluster, or completes a founding that a crash has interrupted.
     async fn found(&self, consensus: &Consensus) -> Result<ClusterId> {
         let founding = membership::founding(&*self.own, self.me).await?;
         membership::mark(&*self.own, true).await?;
         self.marks.begin_founding(founding.cluster).await?;
-        consensus.found(founding.cluster, founding.values).await?;
-        tracing::info!(cluster = %founding.cluster, "founded a cluster");
-        Ok(founding.cluster)
+        let founded = consensus.found(founding.cluster, founding.values).await;
+        // The log may hold the command of an interrupted attempt, which has another id and takes effect first.
+        let cluster = match consensus.cluster() {
+            Some(cluster) => cluster,
+            None => founded.map(|()| founding.cluster)?,
+        };
+        tracing::info!(%cluster, "founded a cluster");
+        Ok(cluster)
     }
 
     async fn join(&self, consensus: &Consensus, seeds: &[String]) -> Result<ClusterId> {
@@ -96,14 +125,21 @@ impl Entry<'_> {
         Ok(cluster)
     }
 
+    /// Awaits `work`, and gives clients the `reason` if that takes unusually long.
+    async fn explain<T>(&self, reason: impl Fn() -> Error, work: impl Future<Output = T>) -> T {
+        waiting::explain_while(self.place, Instant::now() + EXPLAIN_DELAY, reason, work).await
+    }
+
     /// Waits for `ADD NODE`, or for a cluster that added this node before its disk was replaced.
     async fn wait_for_invitation(&self, consensus: &Consensus) -> Vec<String> {
         let invited = consensus.invited();
-        tracing::info!("waiting for a cluster to take this node in: ADD NODE '{}'", self.address);
-        tokio::select! {
-            seeds = invited => seeds,
-            former = self.marks.wait_for_caller() => self.addresses_of(former).collect(),
-        }
+        let seeds = async {
+            tokio::select! {
+                seeds = invited => seeds,
+                former = self.marks.wait_for_caller() => self.addresses_of(former).collect::<Vec<String>>(),
+            }
+        };
+        waiting::explain_while(self.place, Instant::now(), || waiting::for_invitation(self.address), seeds).await
     }
 
     fn addresses_of(&self, former: FormerCluster) -> impl Iterator<Item = String> {

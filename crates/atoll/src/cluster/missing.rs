@@ -55,7 +55,8 @@ fn no_majority(stale: Vec<NodeId>, silent: Vec<NodeId>, all: usize) -> Error {
     if stale.is_empty() {
         return too_few(&silent, all);
     }
-    let message = format!("the data directory of {} is empty or older than the cluster remembers", named(&stale));
+    let (subject, verb) = if stale.len() == 1 { ("directory", "is") } else { ("directories", "are") };
+    let message = format!("the data {subject} of {} {verb} empty or older than the cluster remembers", named(&stale));
     let hint = match silent.is_empty() {
         true => "Start these nodes with their current data directories, or restore those of all nodes from copies \
                  that were taken while the whole cluster was stopped."
@@ -67,7 +68,8 @@ fn no_majority(stale: Vec<NodeId>, silent: Vec<NodeId>, all: usize) -> Error {
         .hint(hint)
 }
 
-fn named(nodes: &[NodeId]) -> String {
+/// Lists nodes in a sentence.
+pub(super) fn named(nodes: &[NodeId]) -> String {
     let numbers: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     match numbers.split_last() {
         Some((last, [])) => format!("node {last}"),
@@ -101,5 +103,13 @@ mod tests {
         let (message, detail) = said(&[1, 3, 4], 5);
         assert_eq!(message, "this node waits for nodes 1, 3 and 4, which it does not reach");
         assert!(detail.contains("3 of 5"), "{detail}");
+    }
+
+    #[test]
+    fn the_verb_agrees_with_the_number_of_stale_nodes() {
+        let one = no_majority(vec![NodeId(1)], vec![NodeId(2)], 3);
+        assert!(one.message().starts_with("the data directory of node 1 is empty"), "{one}");
+        let two = no_majority(vec![NodeId(1), NodeId(2)], vec![], 3);
+        assert!(two.message().starts_with("the data directories of nodes 1 and 2 are empty"), "{two}");
     }
 }

@@ -19,7 +19,9 @@ mod simulation;
 mod startup;
 mod surroundings;
 mod term;
+mod waiting;
 
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
@@ -30,9 +32,10 @@ use atoll_adapters::transport::EventLoop;
 use atoll_adapters::transport::detour::Detours;
 use atoll_adapters::transport::grpc::{self, GrpcTransport, Listening};
 use atoll_adapters::transport::sockets::{Sockets, Tcp};
-use atoll_front::{Availability, FrontConfig, FrontHandle};
-use atoll_model::{Error, NodeId, Result, SiteId};
+use atoll_front::{Availability, FrontConfig, FrontHandle, Unavailable};
+use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId};
 use atoll_node::membership;
+use atoll_peers::bootstrap::Bootstrap;
 use atoll_peers::consensus::StoredState;
 use atoll_peers::coordinator::Policy;
 use atoll_peers::marks::Marks;
@@ -63,6 +66,8 @@ pub struct Member {
     listening: Listening,
     process: Arc<ThisNode>,
     running: JoinHandle<()>,
+    /// Receives the outcome of the start; `None` once that is known.
+    started: Option<oneshot::Receiver<Result<()>>>,
     /// The stored catalog had a role with a password when the node started.
     had_password: bool,
     /// The thread on which it listens. The last to go.
@@ -72,15 +77,21 @@ pub struct Member {
 /// What sessions are opened at, while this node runs transactions.
 type Place = watch::Receiver<Availability>;
 
-/// Starts a node, and lets clients in.
+/// Starts a node, and opens its client listeners as soon as it has started or can tell clients what it waits for.
 pub async fn start(config: &ServeConfig, me: NodeId, store: Arc<Store>) -> Result<(Member, FrontHandle), StartError> {
     let first = wiring::first_password(config)?;
     let event_loop = EventLoop::start("atoll-nodes")?;
-    let (member, place) = begin(config, me, store, Arc::new(Tcp), Some(event_loop)).await?;
+    let (mut member, place) = begin(config, me, store, Arc::new(Tcp), Some(event_loop)).await?;
+    tokio::select! {
+        biased;
+        started = member.until_started() => started?,
+        () = until_explained(place.clone()) => {}
+    }
     // Clients beyond loopback are let in before this node takes part again, also when it cannot.
     let is_guarded = match member.process.terms.get() {
         Some(terms) => has_password(|key| terms.consensus.value(key)),
-        None => member.had_password,
+        // Probes have to reach a node that waits. Remote clients are rejected until the password is set.
+        None => member.had_password || first.is_some(),
     };
     let front = FrontConfig { is_guarded, ..wiring::front(config)? };
     let front = atoll_front::serve(front, place.clone(), member.process.clone()).await?;
@@ -90,13 +101,34 @@ pub async fn start(config: &ServeConfig, me: NodeId, store: Arc<Store>) -> Resul
     Ok((member, front))
 }
 
+/// Returns when the node has a reason for rejecting clients at once, or has failed.
+async fn until_explained(mut place: Place) {
+    let _ = place.wait_for(|now| matches!(now, Err(Unavailable::ForLong(_)))).await;
+}
+
+/// Rejects an advertised address such as `0.0.0.0:7433` if the node is about to give it to other nodes. A cluster of
+/// one node works with it.
+fn check_advertised(config: &ServeConfig, is_member: bool) -> Result<()> {
+    let address = config.cluster.advertised();
+    if !address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified()) {
+        return Ok(());
+    }
+    let message = format!("other nodes cannot reach this node at {address}");
+    let hint = "Set --cluster-advertise to this node's host name and port.";
+    if !is_member && (config.spare || !config.join.is_empty()) {
+        return Err(Error::new(ErrorKind::InvalidParameterValue, message).hint(hint));
+    }
+    tracing::warn!(hint, "{message}");
+    Ok(())
+}
+
 /// True if a role has a password according to these replicated values.
 fn has_password(value: impl FnOnce(&[u8]) -> Option<Vec<u8>>) -> bool {
     membership::catalog(value).is_ok_and(|catalog| catalog.is_some_and(|catalog| catalog.has_password()))
 }
 
-/// Starts a node without its client listeners. Returns when the node is a member of a cluster, or has to wait for other
-/// members to check its store. `event_loop` is the thread that serves other nodes, if that is a separate one.
+/// Starts a node without its client listeners, and returns when it listens for other nodes. `event_loop` is the thread
+/// that serves them, if that is a separate one.
 async fn begin(
     config: &ServeConfig,
     me: NodeId,
@@ -104,7 +136,9 @@ async fn begin(
     sockets: Arc<dyn Sockets>,
     event_loop: Option<EventLoop>,
 ) -> Result<(Member, Place), StartError> {
-    let address = config.cluster.advertise.clone().unwrap_or_else(|| config.cluster.addr.to_string());
+    let address = config.cluster.advertised();
+    let listen_address =
+        config.cluster.addr.resolve().map_err(|why| Error::new(ErrorKind::InvalidParameterValue, why))?;
     let tls = wiring::peer_tls(config)?;
     let engine = EmbeddedEngine::new(store.clone(), participant(me), MemorySizes::of(config).columns.0)?;
     let options = grpc::Options {
@@ -120,10 +154,18 @@ async fn begin(
     let stored = StoredState::read(&store).await?;
     let marks = Marks::open(me, &store, &stored, transport.clone(), config.join.clone())?;
     let services = Services::new();
-    let answerers = services.answerers(&marks);
+    let process = Arc::new(ThisNode { me, marks: marks.clone(), terms: OnceLock::new() });
+    let (this_node, needs_password) = (Arc::downgrade(&process), config.password_file.is_some());
+    let is_ready = move || this_node.upgrade().is_some_and(|node| node.is_set_up(needs_password));
+    let bootstrap =
+        Bootstrap::new(me, address.clone(), config.join.clone(), transport.clone(), marks.clone(), is_ready);
+    let answerers = services.answerers(&marks).with(Service::Bootstrap, bootstrap.clone());
     let severing = options.severing.clone();
     let passing_on = detours.answerer(answerers.clone(), move |node| severing.sever(node));
-    let listening = grpc::listen(config.cluster.addr, answerers.with(Service::Detours, passing_on), options).await?;
+    let listening = grpc::listen(listen_address, answerers.with(Service::Detours, passing_on), options).await?;
+    check_advertised(config, stored.cluster().is_some())?;
+    let known = marks.clone();
+    listening.reject_requests_for(move |to| known.roster().addresses.iter().any(|(node, at)| *node != me && at == to));
     let set_listener = listening.cluster_setter();
     let set_cluster = Box::new(move |cluster| {
         direct.belongs_to(cluster);
@@ -132,7 +174,6 @@ async fn begin(
     marks.cluster().inspect(|cluster| set_cluster(*cluster));
 
     let had_password = has_password(|key| stored.value(key));
-    let process = Arc::new(ThisNode { me, marks: marks.clone(), terms: OnceLock::new() });
     let (place, places) = watch::channel(Err(term::vacant()));
     let startup = Startup {
         config: config.clone(),
@@ -142,6 +183,7 @@ async fn begin(
         transport,
         services,
         marks,
+        bootstrap,
         set_cluster,
         process: process.clone(),
         place,
@@ -150,8 +192,7 @@ async fn begin(
     };
     let (started, outcome) = oneshot::channel();
     let running = tokio::spawn(startup.run(stored, started));
-    outcome.await.map_err(|_| Error::internal("the task that starts the node has panicked"))??;
-    Ok((Member { listening, process, running, had_password, _event_loop: event_loop }, places))
+    Ok((Member { listening, process, running, started: Some(outcome), had_password, _event_loop: event_loop }, places))
 }
 
 fn policy(election: Election) -> Policy {
@@ -163,6 +204,20 @@ fn policy(election: Election) -> Policy {
 }
 
 impl Member {
+    /// True until [`Member::until_started`] has returned.
+    pub fn is_waiting(&self) -> bool {
+        self.started.is_some()
+    }
+
+    /// Returns when the node is a member of a cluster, or has to wait for other members to check its store. It is safe
+    /// to cancel the call. After an error, the process has to end.
+    pub async fn until_started(&mut self) -> Result<()> {
+        let Some(started) = &mut self.started else { return Ok(()) };
+        let outcome = started.await;
+        self.started = None;
+        outcome.map_err(|_| Error::internal("the task that starts the node has panicked"))?
+    }
+
     /// Has another node coordinate, if this one does, so that clients notice little of this one's end.
     pub async fn resign(&self) {
         if let Some(terms) = self.process.terms.get() {

@@ -36,6 +36,12 @@ impl ThisNode {
         self.terms.get()?.sessions.lock().as_ref().map(|(current, _)| current.clone())
     }
 
+    /// True once this node has its site, and a role has a password if `needs_password` is set.
+    pub(super) fn is_set_up(&self, needs_password: bool) -> bool {
+        let Some(catalog) = self.current().map(|current| current.catalog()) else { return false };
+        catalog.sites.values().any(|site| site.node() == Some(self.me)) && (!needs_password || catalog.has_password())
+    }
+
     /// The members of the cluster. Until the failure detector runs, only the exchange of marks shows which are alive.
     fn members(&self) -> Vec<NodeInfo> {
         if let Some(terms) = self.terms.get() {

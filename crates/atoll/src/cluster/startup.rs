@@ -5,13 +5,13 @@
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::site::remote::SiteServer;
 use atoll_front::{Availability, Unavailable};
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result, SiteId};
 use atoll_node::{Peers, Replicator};
+use atoll_peers::bootstrap::Bootstrap;
 use atoll_peers::consensus::{self, Consensus, StoredState};
 use atoll_peers::coordinator::{self, Coordination};
 use atoll_peers::marks::{Marks, Phase, Verdict};
@@ -19,23 +19,20 @@ use atoll_peers::membership::{self, Identity, Members};
 use atoll_peers::timestamps::{self, ClusterTimestamps};
 use atoll_ports::transport::Transport;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::entry::Entry;
 use super::process::ThisNode;
 use super::services::Services;
 use super::term::Terms;
-use super::{Sites, groups, missing, policy, recovery};
+use super::{Sites, groups, missing, policy, recovery, waiting};
 use crate::config::ServeConfig;
 use crate::wiring;
 
 /// The site that a fresh process begins with: any would do to reach the values that are kept with embedded sites.
 const FIRST_SITE: SiteId = SiteId(1);
 
-/// How often a node without a verdict updates its explanation for clients.
-const EXPLAIN_INTERVAL: Duration = Duration::from_millis(200);
-
-/// Reports that the node can open its client listeners, or why it cannot start.
+/// Reports that the node has started, or why it cannot.
 type Started = Option<oneshot::Sender<Result<()>>>;
 
 /// The parts of a node that exist before it uses its store.
@@ -47,6 +44,7 @@ pub(super) struct Startup {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) services: Services,
     pub(super) marks: Arc<Marks>,
+    pub(super) bootstrap: Arc<Bootstrap>,
     pub(super) set_cluster: Box<dyn Fn(ClusterId) + Send + Sync>,
     pub(super) process: Arc<ThisNode>,
     pub(super) place: watch::Sender<Availability>,
@@ -82,6 +80,8 @@ impl Startup {
             address: &self.address,
             own: self.engine.site(FIRST_SITE)?,
             marks: &self.marks,
+            bootstrap: &self.bootstrap,
+            place: &self.place,
             set_cluster: &*self.set_cluster,
         };
         let (has_cluster, has_peers) = (stored.cluster().is_some(), stored.members().iter().any(|m| m.node != self.me));
@@ -122,25 +122,8 @@ impl Startup {
             return verdict;
         }
         report_started(started);
-        let explain = async {
-            let (mut next, mut logged) = (self.since + missing::HEARD, None);
-            loop {
-                sleep_until(next).await;
-                next = Instant::now() + EXPLAIN_INTERVAL;
-                let reason = missing::without_verdict(self.me, &self.marks);
-                if logged.as_deref() != Some(reason.message()) {
-                    tracing::info!(detail = reason.detail_text(), hint = reason.hint_text(), "{}", reason.message());
-                    logged = Some(reason.message().to_owned());
-                }
-                self.place.send_modify(|now| *now = Err(Unavailable::ForLong(reason)));
-            }
-        };
-        let verdict = tokio::select! {
-            verdict = self.marks.wait_for_verdict() => verdict,
-            never = explain => never,
-        };
-        self.place.send_modify(|now| *now = Err(super::term::vacant()));
-        verdict
+        let reason = || missing::without_verdict(self.me, &self.marks);
+        waiting::explain_while(&self.place, self.since + missing::HEARD, reason, self.marks.wait_for_verdict()).await
     }
 
     /// Starts everything that a member of a cluster runs besides Raft.

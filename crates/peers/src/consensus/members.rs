@@ -8,11 +8,10 @@
 //!
 //! Invariant: an id stands for one node. One that is alive at another address is not replaced.
 
-use super::commit::Patience;
 use super::entry::{Membership, Types};
 use super::message::{Candidate, Lags, Question, Reply, Request, SINCE};
 use super::peer::{Peer, not_done, unavailable};
-use crate::wire;
+use crate::{bootstrap, wire};
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
 use atoll_ports::transport::{Failure, Service, Transport};
 use futures::future::join_all;
@@ -22,7 +21,7 @@ use openraft::{BasicNode, ChangeMembers, RaftMetrics};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 /// How long a node is given to say that it is alive.
 pub(super) const ALIVE: Duration = Duration::from_secs(1);
@@ -35,6 +34,34 @@ pub(super) const NEARLY: u64 = 100;
 
 /// How long an answer to a node that joins waits for it to catch up. It asks again.
 const CATCHING_UP: Duration = Duration::from_secs(2);
+
+/// The pause between two attempts to join.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Attempts to join are expected to fail for this long while the nodes of a cluster start.
+const LOG_DELAY: Duration = Duration::from_secs(5);
+
+/// How many different causes of failure are logged at most.
+const MAX_LOGGED: usize = 32;
+
+/// Logs each cause of a failed attempt to join once, because a node may wait for days.
+struct FailureLog {
+    began: Instant,
+    logged: BTreeSet<String>,
+}
+
+impl FailureLog {
+    fn new() -> FailureLog {
+        FailureLog { began: Instant::now(), logged: BTreeSet::new() }
+    }
+
+    fn record(&mut self, cause: &Error) {
+        let may_log = self.began.elapsed() >= LOG_DELAY && self.logged.len() < MAX_LOGGED;
+        if may_log && self.logged.insert(cause.message().to_owned()) {
+            tracing::warn!(cause = cause.message(), hint = cause.hint_text(), "could not join a cluster yet; retrying");
+        }
+    }
+}
 
 /// A node of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -110,9 +137,8 @@ impl Peer {
 
     /// Has this node made a voter of the cluster that any of these nodes belongs to.
     pub(super) async fn join(&self, seeds: &[String]) -> Result<ClusterId> {
-        let mut patience = Patience::new("joining the cluster");
+        let mut failures = FailureLog::new();
         loop {
-            let mut failure = unavailable("no address of another node is known");
             let (mut next, mut asked) = (VecDeque::from_iter(self.leader()), BTreeSet::new());
             next.extend(seeds.iter().cloned());
             while let Some(address) = next.pop_front() {
@@ -129,22 +155,22 @@ impl Peer {
                         asked.remove(&address);
                         next.push_front(address);
                     }
-                    Ok(_) => failure = unavailable("this node is still catching up"),
-                    Err(error) => failure = error,
+                    Ok(_) => failures.record(&unavailable("this node is still catching up")),
+                    Err(error) => failures.record(&error),
                 }
             }
-            patience.wait(&failure).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
     /// The cluster of the nodes at these addresses.
     pub(super) async fn cluster_of(&self, addresses: &[String]) -> Result<Option<ClusterId>> {
         let question = wire::encode_since(SINCE, &Question::Cluster)?;
-        let mut patience = Patience::new("looking for the cluster");
+        let mut failures = FailureLog::new();
         loop {
             self.check_running()?;
             let asked = addresses.iter().map(|at| self.transport.ask(at, Service::Consensus, question.clone(), ALIVE));
-            let (mut failure, mut is_old) = (unavailable("no node there belongs to one yet"), false);
+            let mut is_old = false;
             for answer in join_all(asked).await {
                 match answer {
                     Ok(answer) => {
@@ -153,13 +179,13 @@ impl Peer {
                         }
                     }
                     Err(Failure::Answered(error)) if error.kind() == ErrorKind::NotSupported => is_old = true,
-                    Err(other) => failure = other.error(),
+                    Err(other) => failures.record(&other.error()),
                 }
             }
             if is_old {
                 return Ok(None);
             }
-            patience.wait(&failure).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -179,7 +205,7 @@ impl Peer {
         let membership = metrics.membership_config.membership();
         let known = membership.get_node(&candidate.node).map(|node| node.addr.clone());
         match known {
-            Some(address) if address != candidate.address && self.is_alive(candidate.node, &address).await => {
+            Some(address) if address != candidate.address && self.has_twin_at(&candidate, &address).await => {
                 let error = Error::new(
                     ErrorKind::DuplicateObject,
                     format!("node {} of this cluster is alive at {address}", candidate.node),
@@ -253,6 +279,18 @@ impl Peer {
         }
         let changed: Changed = self.raft.change_membership(ChangeMembers::RemoveNodes(gone), true).await;
         changed.map_or_else(not_done, |_| Ok(Reply::Done))
+    }
+
+    /// True if another process with the candidate's id runs at `address`. That address may also lead to the candidate
+    /// itself, when it advertises a host name in place of its IP address or the other way round.
+    async fn has_twin_at(&self, candidate: &Candidate, address: &str) -> bool {
+        if !self.is_alive(candidate.node, address).await {
+            return false;
+        }
+        match bootstrap::status(&*self.transport, address).await {
+            Ok(status) => status.address != candidate.address,
+            Err(_) => true,
+        }
     }
 
     async fn is_alive(&self, node: u64, address: &str) -> bool {

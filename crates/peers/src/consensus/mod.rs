@@ -303,10 +303,14 @@ impl fmt::Debug for Consensus {
 
 #[async_trait]
 impl Answerer for Consensus {
-    async fn answer(&self, _: NodeId, question: Bytes) -> Result<Bytes> {
+    async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes> {
         let Peer { raft, me, .. } = &self.peer;
         let question = wire::decode(&question)?;
         let is_of_raft = matches!(question, Question::Append(_) | Question::Vote(_) | Question::Install(_));
+        if is_of_raft && u64::from(from.0) == *me {
+            // This node has taken over another member's address. Its vote must not count twice.
+            return Err(unavailable("a message for another node has reached its sender"));
+        }
         if is_of_raft && self.peer.is_blank() {
             return Err(unavailable("this node has not joined it"));
         }

@@ -193,7 +193,7 @@ impl Peer {
         match self.raft.get_read_log_id().await {
             Ok((upto, _)) => Ok(Reply::Index(upto.map_or(0, |upto| upto.index))),
             Err(RaftError::APIError(ForwardToLeader(other))) => Ok(elsewhere(other)),
-            Err(RaftError::APIError(QuorumNotEnough(error))) => Err(unavailable(error)),
+            Err(RaftError::APIError(QuorumNotEnough(_))) => Err(unavailable("the leader does not reach a majority")),
             Err(RaftError::Fatal(fatal)) => Err(stopped(&fatal)),
         }
     }

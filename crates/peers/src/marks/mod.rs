@@ -145,6 +145,11 @@ impl Marks {
         self.wait_for(|state| state.verdict).await
     }
 
+    /// The cluster that has called this node as one of its members while the node had no cluster.
+    pub fn caller(&self) -> Option<FormerCluster> {
+        self.state.lock().caller.clone()
+    }
+
     /// Waits until a cluster calls this node as one of its members. Only for a node without a cluster.
     pub async fn wait_for_caller(&self) -> FormerCluster {
         self.wait_for(|state| state.caller.clone()).await

@@ -171,7 +171,10 @@ impl State {
         let is_behind = report.histories.get(&report.from) != self.record.table.histories().get(&report.from);
         if report.is_witness && !is_behind {
             self.witnesses.insert(report.from);
-            self.reported = report.roster;
+            // The join list may include this node, whose own roster must not replace the one that a peer has reported.
+            if report.from != self.me() {
+                self.reported = report.roster;
+            }
         } else {
             self.witnesses.remove(&report.from);
         }

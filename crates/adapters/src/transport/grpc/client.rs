@@ -13,7 +13,7 @@ use atoll_ports::transport::{Conversation, Failure, Service, Transport, bounded}
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt, Shared};
 use futures::{StreamExt, stream};
-use hyper::Request;
+use hyper::{Request, StatusCode};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::fmt;
@@ -198,6 +198,11 @@ impl Ways {
     ) -> Result<Streaming<Envelope>, Failure> {
         for _ in 0..2 {
             match connection.requests.try_send_request(request).await {
+                Ok(response) if response.status() == StatusCode::MISDIRECTED_REQUEST => {
+                    // The next connection resolves the name again.
+                    self.doubt(address);
+                    return Err(Failure::unreached(address, "the address leads to another node"));
+                }
                 Ok(response) => return Ok(answered(response)),
                 Err(mut error) => match error.take_message() {
                     Some(unsent) => request = unsent,

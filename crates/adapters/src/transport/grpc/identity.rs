@@ -2,7 +2,8 @@
 //!
 //! Invariant: nodes exchange nothing but what joining takes ([`Service::Consensus`]) unless both are of the same cluster, and nothing at all when they are of
 //! different ones or share no version of the protocol. The node that is asked decides, since it knows both sides.
-//! The exception is [`Service::Marks`], by which a node with an empty store learns of the cluster that it belonged to.
+//! The exceptions are [`Service::Marks`], by which a node with an empty store learns of the cluster that it belonged to,
+//! and [`Service::Bootstrap`], which asks whether there is a cluster.
 
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId};
 use atoll_ports::transport::Service;
@@ -104,6 +105,11 @@ impl Own {
         own.1 = own.0.header();
     }
 
+    /// True if this node advertises `address`.
+    pub fn advertises(&self, address: &str) -> bool {
+        self.0.read().0.address == address
+    }
+
     /// What goes with every request.
     pub fn header(&self) -> HeaderValue {
         self.0.read().1.clone()
@@ -123,7 +129,7 @@ impl Own {
             return Err(Error::unsupported(message).hint("Upgrade the node with the older versions."));
         }
         match (other.cluster, own.cluster) {
-            _ if service == Service::Marks => Ok(()),
+            _ if matches!(service, Service::Marks | Service::Bootstrap) => Ok(()),
             (Some(theirs), Some(ours)) if theirs == ours => Ok(()),
             (Some(theirs), Some(ours)) => {
                 let message = format!("{other} belongs to cluster {theirs}, and {own} to cluster {ours}");

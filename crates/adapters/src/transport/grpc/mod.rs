@@ -55,7 +55,7 @@ const MAX_GIVEN_UP: usize = MAX_CALLS as usize;
 pub struct Options {
     /// Its number, unique in the cluster.
     pub node: NodeId,
-    /// Where others reach it (`host:port`). It is only told to them, for people who read their messages.
+    /// Where others reach it (`host:port`).
     pub address: String,
     /// The versions of the protocol that it speaks: [`Versions::OURS`], or fewer of them.
     pub speaks: Versions,

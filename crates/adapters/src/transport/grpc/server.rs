@@ -15,7 +15,7 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
@@ -58,7 +58,13 @@ pub async fn listen(address: SocketAddr, answerers: Answerers, options: Options)
     let listener = event_loop.spawn(async move { sockets.listen(address).await }).await;
     let listener = listener.map_err(io::Error::other).flatten().map_err(fail)?;
     let address = listener.address().map_err(fail)?;
-    let answering = Arc::new(Answering { own: options.own(), answerers, codec: options.codec(), workers });
+    let answering = Arc::new(Answering {
+        own: options.own(),
+        answerers,
+        codec: options.codec(),
+        workers,
+        is_peer_address: OnceLock::new(),
+    });
     let (stop, stopping) = watch::channel(false);
     let grace = options.grace;
     let server = Server { answering: answering.clone(), options, stopping };
@@ -81,6 +87,13 @@ impl Listening {
     pub fn cluster_setter(&self) -> impl Fn(ClusterId) + Send + Sync + use<> {
         let answering = self.answering.clone();
         move |cluster| answering.own.belongs_to(cluster)
+    }
+
+    /// Rejects requests that were sent to an address for which `is_peer_address` is true, unless this node advertises
+    /// it. After IP addresses have changed, another member's host name may resolve to this node for a while, and a
+    /// certificate may be valid for both names. Only the first call has an effect.
+    pub fn reject_requests_for(&self, is_peer_address: impl Fn(&str) -> bool + Send + Sync + 'static) {
+        let _ = self.answering.is_peer_address.set(Box::new(is_peer_address));
     }
 
     /// Takes no more questions, and waits for the answers to those that were asked, and for the ends of conversations; but no longer than

@@ -16,15 +16,19 @@ use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, Stream, StreamExt};
 use hyper::body::Incoming;
-use hyper::{Request, Response};
+use hyper::{Request, Response, StatusCode};
 use std::future::{Future, ready};
 use std::pin::Pin;
+use std::sync::OnceLock;
 use std::task::{Context, Poll};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinError;
 use tonic::Streaming;
 use tonic::body::Body;
+
+/// Tells whether another member of the cluster advertises an address.
+type IsPeerAddress = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// What a node needs to answer others.
 pub(super) struct Answering {
@@ -33,14 +37,29 @@ pub(super) struct Answering {
     pub codec: Codec,
     /// The runtime for what is no matter of a moment.
     pub workers: Handle,
+    pub is_peer_address: OnceLock<IsPeerAddress>,
 }
 
 impl Answering {
     /// Answers a request of a peer. Whatever is wrong with it is an answer as well.
     pub async fn respond(&self, request: Request<Incoming>, peer: &Peer, whose: &Whose) -> Response<Body> {
+        if self.is_misdirected(&request) {
+            let error = Error::new(ErrorKind::SiteUnavailable, "the request has reached the wrong node");
+            let mut rejection = response(self.codec, one(Envelope::Error(error)));
+            *rejection.status_mut() = StatusCode::MISDIRECTED_REQUEST;
+            return rejection;
+        }
         self.answer(request, peer, whose)
             .await
             .unwrap_or_else(|error| response(self.codec, one(Envelope::Error(error))))
+    }
+
+    /// True if the request was sent to another member's address.
+    fn is_misdirected(&self, request: &Request<Incoming>) -> bool {
+        let (Some(to), Some(is_peer_address)) = (request.uri().authority(), self.is_peer_address.get()) else {
+            return false;
+        };
+        !self.own.advertises(to.as_str()) && is_peer_address(to.as_str())
     }
 
     async fn answer(&self, request: Request<Incoming>, peer: &Peer, whose: &Whose) -> Result<Response<Body>> {

@@ -104,9 +104,11 @@ async fn start(node: u16, data: PathBuf) -> Result<(Member, Place), Box<dyn std:
         data,
         node_id: Some(node),
         join: if node == 1 { vec![] } else { vec![address(1).to_string()] },
-        cluster: ClusterConfig { addr: address(node), ..ClusterConfig::default() },
+        cluster: ClusterConfig { addr: address(node).into(), ..ClusterConfig::default() },
         lock_timeout: Span::seconds(5),
         ..ServeConfig::default()
     };
-    Ok(cluster::begin(&config, NodeId(node), store, Arc::new(Simulated), None).await?)
+    let (mut member, place) = cluster::begin(&config, NodeId(node), store, Arc::new(Simulated), None).await?;
+    member.until_started().await?;
+    Ok((member, place))
 }

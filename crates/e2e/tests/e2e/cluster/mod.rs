@@ -2,6 +2,7 @@
 //!
 //! `ATOLL_CLUSTER_SECONDS` bounds the time of the test that kills nodes, `ATOLL_CLUSTER_SEED` repeats its choices (not the moments).
 
+mod bootstrap;
 mod deadlocks;
 mod disks;
 

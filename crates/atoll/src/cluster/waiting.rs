@@ -1,0 +1,86 @@
+//! What a node tells its clients and its log while it is not yet a member of a cluster.
+//!
+//! Invariant: each reason names the next step and is logged once. Clients see it before they have authenticated, so it
+//! contains no address of another node.
+
+use std::time::Duration;
+
+use atoll_front::{Availability, Unavailable};
+use atoll_model::{Error, ErrorKind, NodeId};
+use atoll_peers::marks::Marks;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use super::missing::named;
+use super::term::vacant;
+
+/// How often the reason is brought up to date.
+const EXPLAIN_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Awaits `work`. From the time `from` on, clients are rejected with the current `reason`.
+pub(super) async fn explain_while<T>(
+    place: &watch::Sender<Availability>,
+    from: Instant,
+    reason: impl Fn() -> Error,
+    work: impl Future<Output = T>,
+) -> T {
+    let explain = async {
+        let (mut next, mut logged) = (from, String::new());
+        loop {
+            sleep_until(next).await;
+            next = Instant::now() + EXPLAIN_INTERVAL;
+            let reason = reason();
+            if logged != reason.message() {
+                tracing::info!(detail = reason.detail_text(), hint = reason.hint_text(), "{}", reason.message());
+                logged = reason.message().to_owned();
+            }
+            place.send_modify(|now| *now = Err(Unavailable::ForLong(reason)));
+        }
+    };
+    let done = tokio::select! {
+        biased;
+        done = work => done,
+        never = explain => never,
+    };
+    place.send_modify(|now| *now = Err(vacant()));
+    done
+}
+
+/// The reason of a node that has found no cluster through its join list.
+pub(super) fn for_cluster(me: NodeId, marks: &Marks) -> Error {
+    if marks.caller().is_some() {
+        return for_admission(me, marks);
+    }
+    Error::new(ErrorKind::CannotConnectNow, "this node is waiting to join a cluster")
+        .detail("No node in its join list has responded as a member of a cluster.")
+        .hint(
+            "For a new cluster, start all nodes in the join list and run \"atoll init\" once. For an existing cluster, \
+             start a majority of its nodes.",
+        )
+}
+
+/// The reason of a node that knows its cluster, but has no vote in it yet.
+pub(super) fn for_admission(me: NodeId, marks: &Marks) -> Error {
+    let voters = marks.rejoins().or_else(|| marks.caller()).map(|former| former.roster.voters).unwrap_or_default();
+    let others: Vec<NodeId> = voters.into_iter().filter(|node| *node != me).collect();
+    Error::new(ErrorKind::CannotConnectNow, "this node is waiting for a majority of its cluster to admit it")
+        .detail("A node with an empty or outdated data directory does not count towards that majority.")
+        .hint(format!("Start {}, or check the network between the nodes.", named(&others)))
+}
+
+/// The reason of a member that advertises another address than the cluster has recorded.
+pub(super) fn for_new_address() -> Error {
+    Error::new(ErrorKind::CannotConnectNow, "this node is waiting for its cluster to record its new address")
+        .detail("That takes a majority of the nodes at the addresses that the cluster has recorded.")
+        .hint(
+            "Start the other nodes, and change the advertised address of one node at a time. With a host name in \
+             --cluster-advertise, IP addresses can change freely.",
+        )
+}
+
+/// The reason of a spare node that advertises `address`.
+pub(super) fn for_invitation(address: &str) -> Error {
+    Error::new(ErrorKind::CannotConnectNow, "this node is waiting for a cluster to add it")
+        .detail("It was started with --spare.")
+        .hint(format!("Run ADD NODE '{address}' on a node of the cluster."))
+}

@@ -1,0 +1,128 @@
+//! `atoll init`: founds the cluster of the nodes in the join list. See [`atoll_peers::bootstrap`] for the protocol.
+//!
+//! Invariant: the command never opens a data directory, and may be interrupted and repeated at any time.
+
+use std::io::{self, Write};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use atoll_adapters::transport::grpc::{self, GrpcTransport};
+use atoll_model::{ClusterId, NodeId, Result};
+use atoll_peers::bootstrap::{Survey, request_founding};
+use atoll_ports::transport::Transport;
+use clap::Args;
+
+use crate::serve_args::ServeArgs;
+use crate::term;
+use crate::units::Span;
+use crate::wiring::{self, StartError};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long the nodes may take to join after the founding, however little is left of `--wait`.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Flags of `atoll init`.
+#[derive(Args, Debug)]
+pub struct InitArgs {
+    /// Wait this long for all nodes of the join list to respond
+    #[arg(long, value_name = "TIME", default_value = "60s")]
+    wait: Span,
+    #[command(flatten)]
+    serve: ServeArgs,
+}
+
+/// Founds the cluster unless it exists.
+pub async fn run(args: InitArgs) -> ExitCode {
+    let (transport, join) = match connect(args.serve) {
+        Ok(both) => both,
+        Err(error) => {
+            term::fail(error);
+            return ExitCode::from(2);
+        }
+    };
+    let mut init = Init { transport: &transport, join: &join, founded: None };
+    let result = match init.finish(args.wait.0).await {
+        Ok(Outcome::Founded(cluster)) => format!("Founded cluster {cluster}. All nodes have joined it."),
+        Ok(Outcome::Exists(cluster, address)) => {
+            format!("Cluster {cluster} already exists: the node at {address} belongs to it. Nothing was changed.")
+        }
+        Err(error) => {
+            let summary = match init.founded {
+                Some(_) => "the cluster is not ready",
+                None => "could not found a cluster",
+            };
+            term::fail(format_args!("{summary}: {}", StartError::from(error)));
+            return ExitCode::FAILURE;
+        }
+    };
+    // The exit code tells the result even if standard output is closed.
+    let _ = writeln!(io::stdout(), "{result}");
+    ExitCode::SUCCESS
+}
+
+/// Returns a transport with the identity of the configured node, and that node's join list.
+fn connect(args: ServeArgs) -> Result<(GrpcTransport, Vec<String>), Box<dyn std::error::Error>> {
+    let config = args.resolve()?;
+    let Some(node) = config.node_id.filter(|_| !config.join.is_empty()) else {
+        return Err("atoll init needs the settings of one of the nodes, at least --node-id and --join".into());
+    };
+    let tls = wiring::peer_tls(&config)?;
+    let options = grpc::Options { tls, ..grpc::Options::new(NodeId(node), config.cluster.advertised()) };
+    Ok((GrpcTransport::new(options), config.join))
+}
+
+enum Outcome {
+    Founded(ClusterId),
+    /// The node at this address belonged to the cluster already.
+    Exists(ClusterId, String),
+}
+
+struct Init<'a> {
+    transport: &'a dyn Transport,
+    join: &'a [String],
+    /// When a node first accepted this command's request to found the cluster.
+    founded: Option<Instant>,
+}
+
+impl Init<'_> {
+    /// Repeats [`Init::step`] until it has an outcome. Returns the last obstacle when the time is up.
+    async fn finish(&mut self, wait: Duration) -> Result<Outcome> {
+        let (began, mut reported) = (Instant::now(), String::new());
+        loop {
+            if let Some(result) = self.step().await.transpose() {
+                let is_late = self.founded.map_or(began.elapsed() >= wait, |at| at.elapsed() >= JOIN_TIMEOUT);
+                match result {
+                    Err(error) if !is_late => {
+                        if self.founded.is_none() && reported != error.message() {
+                            reported = error.message().to_owned();
+                            term::say(format_args!("Waiting: {reported}"));
+                        }
+                    }
+                    last => return last,
+                }
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Surveys the nodes and acts on the result. `None` means that the next survey will show a cluster.
+    async fn step(&mut self) -> Result<Option<Outcome>> {
+        let survey = Survey::take(self.transport, self.join).await;
+        if let Some((cluster, address)) = survey.cluster() {
+            return match self.founded {
+                Some(_) => survey.check_ready().map(|()| Some(Outcome::Founded(cluster))),
+                None => Ok(Some(Outcome::Exists(cluster, address.to_owned()))),
+            };
+        }
+        // This is also reached if the founder has crashed before it stored anything.
+        let (_, address) = survey.founder()?;
+        match request_founding(self.transport, address).await? {
+            Some((cluster, member)) => Ok(Some(Outcome::Exists(cluster, member))),
+            None => {
+                self.founded.get_or_insert_with(Instant::now);
+                Ok(None)
+            }
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! Explicit bootstrap: nodes that were started with a join list and an empty store wait until `atoll init` asks one of
+//! them to found the cluster.
+//!
+//! The node that is asked checks its own join list, because the caller's list may be shorter or its answers outdated.
+//! The node with the lowest id is the founder, so concurrent requests meet at one node, which accepts only the first.
+//!
+//! Invariant: a node founds a cluster on request only if it has been blank since its process started, and every node in
+//! its join list has reported during that time that it is blank too.
+
+use crate::marks::Marks;
+use crate::wire;
+use async_trait::async_trait;
+use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
+use atoll_ports::transport::{Answerer, Service, Transport};
+use bytes::Bytes;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Leaves time for a survey at the node that is asked, and for another at the founder.
+const FOUND_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Serialize, Deserialize)]
+enum Request {
+    /// The response is a [`Status`].
+    Status,
+    /// The response is the result of [`request_founding`].
+    Found,
+}
+
+/// What a node reports about itself.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Status {
+    node: NodeId,
+    /// The address that it advertises.
+    pub(crate) address: String,
+    state: State,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+enum State {
+    /// The node knows no cluster, but does not wait for `atoll init`: it is starting, founding, or a spare.
+    Busy,
+    /// The node has no consensus state, and waits for `atoll init`.
+    Blank,
+    /// The node belongs to this cluster, but does not serve clients yet.
+    Joining(ClusterId),
+    /// The node has served clients as a member of this cluster.
+    Ready(ClusterId),
+}
+
+/// Asks the node at `address` about itself.
+pub(crate) async fn status(transport: &dyn Transport, address: &str) -> Result<Status> {
+    let request = wire::encode(&Request::Status)?;
+    wire::decode(&transport.ask(address, Service::Bootstrap, request, STATUS_TIMEOUT).await?)
+}
+
+/// Asks the node at `address` to found a cluster. Returns `None` if the founding has begun, or else the cluster that
+/// exists already and the address of one of its nodes.
+///
+/// # Errors
+/// Those of [`Survey::founder`] for that node's join list, and those of the transport. The request may be repeated.
+pub async fn request_founding(transport: &dyn Transport, address: &str) -> Result<Option<(ClusterId, String)>> {
+    let request = wire::encode(&Request::Found)?;
+    wire::decode(&transport.ask(address, Service::Bootstrap, request, FOUND_TIMEOUT).await?)
+}
+
+/// The response of each address in a join list.
+pub struct Survey(Vec<(String, Result<Status>)>);
+
+impl Survey {
+    /// Asks all addresses at once.
+    pub async fn take(transport: &dyn Transport, addresses: &[String]) -> Survey {
+        let responses = join_all(addresses.iter().map(|address| status(transport, address))).await;
+        Survey(addresses.iter().cloned().zip(responses).collect())
+    }
+
+    /// A cluster that one of the nodes belongs to, and that node's address.
+    pub fn cluster(&self) -> Option<(ClusterId, &str)> {
+        self.0.iter().find_map(|(address, status)| match status.as_ref().ok()?.state {
+            State::Joining(cluster) | State::Ready(cluster) => Some((cluster, address.as_str())),
+            State::Busy | State::Blank => None,
+        })
+    }
+
+    /// The id and address of the node that has to found the cluster.
+    ///
+    /// # Errors
+    /// A node has not responded or is not blank, or two addresses report the same node id.
+    pub fn founder(&self) -> Result<(NodeId, &str)> {
+        let mut nodes = BTreeMap::new();
+        for (address, status) in &self.0 {
+            let status = status.as_ref().map_err(Error::clone)?;
+            if status.state != State::Blank {
+                return Err(not_waiting(status.node, address));
+            }
+            // Two names may also lead to one process, and hide a node that has data.
+            if let Some(other) = nodes.insert(status.node, address.as_str()) {
+                let message = format!("both {other} and {address} respond as node {}", status.node);
+                return Err(Error::new(ErrorKind::DuplicateObject, message)
+                    .hint("Give each node its own --node-id, and list each node once in --join."));
+            }
+        }
+        nodes.pop_first().ok_or_else(|| Error::new(ErrorKind::InvalidParameterValue, "the join list is empty"))
+    }
+
+    /// True if one of the addresses has led to the node that advertises `address`.
+    fn has_reached(&self, node: NodeId, address: &str) -> bool {
+        let mut statuses = self.0.iter().filter_map(|(_, status)| status.as_ref().ok());
+        statuses.any(|status| status.node == node && status.address == address)
+    }
+
+    /// Checks that every node serves clients.
+    ///
+    /// # Errors
+    /// The first node that does not.
+    pub fn check_ready(&self) -> Result<()> {
+        for (address, status) in &self.0 {
+            let status = status.as_ref().map_err(Error::clone)?;
+            if !matches!(status.state, State::Ready(_)) {
+                let message = format!("node {} at {address} has not joined the cluster yet", status.node);
+                return Err(Error::new(ErrorKind::CannotConnectNow, message).hint("Its log shows what it waits for."));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn not_waiting(node: NodeId, address: &str) -> Error {
+    Error::new(ErrorKind::NotInPrerequisiteState, format!("node {node} at {address} is not waiting for \"atoll init\""))
+        .hint("It may still be starting. Every node needs the same --join list, and none may have --spare.")
+}
+
+/// A node's side of the bootstrap. It has to answer [`Service::Bootstrap`].
+pub struct Bootstrap {
+    me: NodeId,
+    address: String,
+    join: Vec<String>,
+    transport: Arc<dyn Transport>,
+    marks: Arc<Marks>,
+    is_ready: Box<dyn Fn() -> bool + Send + Sync>,
+    /// Open while [`Bootstrap::wait_for_init`] is awaited.
+    waiter: Mutex<Option<oneshot::Sender<()>>>,
+}
+
+impl Bootstrap {
+    /// Creates the handler of the node that advertises `address`. `is_ready` tells whether the node serves clients.
+    pub fn new(
+        me: NodeId,
+        address: String,
+        join: Vec<String>,
+        transport: Arc<dyn Transport>,
+        marks: Arc<Marks>,
+        is_ready: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Arc<Bootstrap> {
+        let waiter = Mutex::default();
+        Arc::new(Bootstrap { me, address, join, transport, marks, is_ready: Box::new(is_ready), waiter })
+    }
+
+    /// Reports this node as blank, and returns when it has to found the cluster. Only for a node without consensus
+    /// state.
+    pub async fn wait_for_init(&self) {
+        let (sender, receiver) = oneshot::channel();
+        *self.waiter.lock() = Some(sender);
+        if receiver.await.is_err() {
+            // A later call has taken over.
+            std::future::pending::<()>().await;
+        }
+    }
+
+    fn own_status(&self) -> Status {
+        // A cluster that calls this node as a member exists, even if the join list names none of its nodes.
+        let cluster = self.marks.cluster().or_else(|| self.marks.caller().map(|former| former.id));
+        let is_waiting = self.waiter.lock().as_ref().is_some_and(|waiter| !waiter.is_closed());
+        let state = match cluster {
+            Some(cluster) if (self.is_ready)() => State::Ready(cluster),
+            Some(cluster) => State::Joining(cluster),
+            None if is_waiting => State::Blank,
+            None => State::Busy,
+        };
+        Status { node: self.me, address: self.address.clone(), state }
+    }
+
+    /// Surveys the join list and this node, which the list may omit or know by another name.
+    async fn survey(&self) -> Survey {
+        let others: Vec<String> = self.join.iter().filter(|address| **address != self.address).cloned().collect();
+        let mut survey = Survey::take(&*self.transport, &others).await;
+        if !survey.has_reached(self.me, &self.address) || self.join.contains(&self.address) {
+            survey.0.push((self.address.clone(), Ok(self.own_status())));
+        }
+        survey
+    }
+
+    async fn found(&self) -> Result<Option<(ClusterId, String)>> {
+        let survey = self.survey().await;
+        if let Some((cluster, address)) = survey.cluster() {
+            return Ok(Some((cluster, address.to_owned())));
+        }
+        let (founder, address) = survey.founder()?;
+        if founder != self.me {
+            // Each step leads to a lower id, so the request cannot go in a circle.
+            return request_founding(&*self.transport, address).await;
+        }
+        let waiter = self.waiter.lock().take();
+        match waiter.map(|waiter| waiter.send(())) {
+            Some(Ok(())) => Ok(None),
+            _ => Err(not_waiting(self.me, &self.address)),
+        }
+    }
+}
+
+#[async_trait]
+impl Answerer for Bootstrap {
+    async fn answer(&self, _: NodeId, request: Bytes) -> Result<Bytes> {
+        match wire::decode::<Request>(&request)? {
+            Request::Status => wire::encode(&self.own_status()),
+            Request::Found => wire::encode(&self.found().await?),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `None` stands for a node that does not respond.
+    fn survey(nodes: &[(u16, Option<State>)]) -> Survey {
+        let entry = |(at, (node, state)): (usize, &(u16, Option<State>))| {
+            let address = format!("host{at}:7433");
+            let status = state.map(|state| Status { node: NodeId(*node), address: address.clone(), state });
+            (address, status.ok_or_else(|| Error::new(ErrorKind::SiteUnavailable, "no response")))
+        };
+        Survey(nodes.iter().enumerate().map(entry).collect())
+    }
+
+    #[test]
+    fn the_lowest_id_founds_if_all_nodes_are_blank_and_distinct() {
+        let blank = Some(State::Blank);
+        assert_eq!(survey(&[(5, blank), (2, blank), (9, blank)]).founder().ok(), Some((NodeId(2), "host1:7433")));
+        for other in [(2, None), (2, Some(State::Busy)), (2, Some(State::Joining(ClusterId(7)))), (1, blank)] {
+            assert!(survey(&[(1, blank), other]).founder().is_err());
+        }
+    }
+
+    #[test]
+    fn one_member_proves_that_a_cluster_exists() {
+        let nodes = survey(&[(1, Some(State::Blank)), (2, None), (3, Some(State::Joining(ClusterId(7))))]);
+        assert_eq!(nodes.cluster(), Some((ClusterId(7), "host2:7433")));
+        assert!(nodes.check_ready().is_err());
+    }
+}
