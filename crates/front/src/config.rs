@@ -1,5 +1,6 @@
 //! What an embedding program decides about the entrances.
 
+use crate::http::CorsOrigin;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,8 @@ pub struct FrontConfig {
     pub sql_addr: SocketAddr,
     /// Where HTTP is served, at one address at least; port 0: any free one.
     pub http_addrs: Vec<SocketAddr>,
+    /// The origins whose pages may call endpoints and use blobs. If empty, CORS is off.
+    pub cors_origins: Vec<CorsOrigin>,
     /// Encryption of both. `None`: clients that insist on TLS are refused.
     pub tls: Option<Tls>,
     /// The limits.
@@ -34,6 +37,7 @@ impl Default for FrontConfig {
         FrontConfig {
             sql_addr: SocketAddr::from(([127, 0, 0, 1], 5433)),
             http_addrs: vec![SocketAddr::from(([127, 0, 0, 1], 8080))],
+            cors_origins: vec![],
             tls: None,
             limits: Limits::default(),
             mock_secret: None,

@@ -19,7 +19,7 @@ mod wire;
 
 pub use access::{Availability, Unavailable, always};
 pub use config::{FrontConfig, Limits, Tls, TlsError};
-pub use http::{Candidate, Election, NodeMetrics, Process, TableMetrics};
+pub use http::{Candidate, CorsOrigin, Election, InvalidOrigin, NodeMetrics, Process, TableMetrics};
 pub use metrics::begin_counting;
 #[cfg(feature = "fuzzing")]
 pub use wire::fuzzing;

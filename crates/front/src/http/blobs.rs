@@ -1,10 +1,10 @@
 //! Blobs: bytes that come and go as they are, whatever their size.
 //!
 //! Invariants: a blob's row is written when its bytes are kept, so nobody is told of one that can be lost; whatever its size, a few pieces of it are in memory; and no page has its
-//! visitor's browser bring one.
+//! visitor's browser bring one, unless its origin is allowed.
 
 use super::query::Queries;
-use super::{Failure, body, not_found};
+use super::{Failure, body, cors, not_found};
 use crate::client::Client;
 use atoll_model::{
     BLOBS, BOOTSTRAP_ROLE, Blob, Catalog, Error, ErrorKind, Outcome, Privileges, Result, Securable, Site,
@@ -65,7 +65,9 @@ pub(super) async fn add(
 ) -> Result<Response, Failure> {
     let user = queries.guard.user(&*database, client, request.headers(), request.uri()).await?;
     permitted(&database.catalog(), &user, Privileges::INSERT)?;
-    check_origin(request.headers())?;
+    if !cors::is_allowed(&request) {
+        check_origin(request.headers())?;
+    }
     let media_type = media_type(request.headers())?;
     if body::announced_length(&request) > MOST {
         return Err(Failure::with_status(StatusCode::PAYLOAD_TOO_LARGE, too_large()));
@@ -163,7 +165,8 @@ fn check_origin(headers: &HeaderMap) -> Result<()> {
     if origin.split_once("://").is_some_and(|(_, from)| from.eq_ignore_ascii_case(host)) {
         return Ok(());
     }
-    Err(Error::new(ErrorKind::InsufficientPrivilege, format!("pages of {origin} cannot bring blobs")))
+    Err(Error::new(ErrorKind::InsufficientPrivilege, format!("pages of {origin} cannot bring blobs"))
+        .hint("Add the origin to the setting cors_origins."))
 }
 
 fn media_type(headers: &HeaderMap) -> Result<String> {

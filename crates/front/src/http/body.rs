@@ -2,8 +2,9 @@
 //!
 //! Invariant: no web page has its visitor's browser change anything here. Before browsers send a page's JSON they ask the server, which does not agree;
 //! and what can do without a body is not taken without one from a page, which browsers give away by its `Origin`.
+//! The exception is a page whose origin [`cors`] allows for the route.
 
-use super::Failure;
+use super::{Failure, cors};
 use atoll_model::{Error, ErrorKind};
 use axum::Json;
 use axum::extract::{FromRequest, Request};
@@ -40,7 +41,9 @@ pub(super) async fn required<T: DeserializeOwned>(request: Request) -> Result<T,
 
 /// Reads it if there is one. Before other methods than POST, browsers ask the server as well.
 pub(super) async fn optional<T: DeserializeOwned + Default>(request: Request) -> Result<T, Failure> {
-    let may_be_unasked = request.method() == Method::POST && request.headers().contains_key(header::ORIGIN);
+    let may_be_unasked = request.method() == Method::POST
+        && request.headers().contains_key(header::ORIGIN)
+        && !cors::is_allowed(&request);
     if request.body().is_end_stream() && !may_be_unasked {
         return Ok(T::default());
     }

@@ -7,7 +7,7 @@ use super::endpoints::Endpoints;
 use super::json::Given;
 use super::measure::Route;
 use super::query::{Queries, QueryAnswer, Step, Terms};
-use super::{Failure, actions, data, not_found};
+use super::{Failure, actions, cors, data, not_found};
 use crate::client::Client;
 use atoll_model::{Catalog, Error, ErrorKind, Result, SYSTEM_SCHEMA, Table};
 use atoll_ports::session::Database;
@@ -46,6 +46,7 @@ pub(super) async fn call(
         Found::Action(_) => format!("/{}", path.join("/")),
     };
     let answer = async {
+        cors::reject(&request)?;
         let user = endpoints.queries.guard.user(database, client, request.headers(), request.uri()).await?;
         let caller = Caller { queries: &endpoints.queries, database, catalog: database.catalog(), user };
         match found {

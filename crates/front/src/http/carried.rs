@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use utoipa::ToSchema;
 
 /// The header that has the clock, in both directions.
-const SESSION: HeaderName = HeaderName::from_static("atoll-session");
+pub(super) const SESSION: HeaderName = HeaderName::from_static("atoll-session");
 
 const CLOCK: &str = "atoll.session_clock";
 

@@ -12,6 +12,7 @@ mod carried;
 mod cluster;
 mod console;
 mod consumers;
+mod cors;
 mod data;
 mod endpoints;
 mod entry;
@@ -25,6 +26,7 @@ mod tables;
 mod token;
 mod trace;
 
+pub use cors::{CorsOrigin, InvalidOrigin};
 pub use process::{Candidate, Election, NodeMetrics, Process};
 pub use tables::TableMetrics;
 
@@ -293,6 +295,17 @@ fn router(
     let with_database = from_fn_with_state(access.clone(), entry::with_database);
     let description = Description::openapi();
     let endpoints = Arc::new(Endpoints { queries: queries.clone(), access: access.clone(), description });
+    let application: Router = Router::new()
+        .route("/blobs", post(blobs::add).with_state(queries.clone()).route_layer(with_database.clone()))
+        .route("/blobs/{id}", get(blobs::get).with_state(queries.clone()).route_layer(with_database.clone()))
+        .route("/tokens", tokens.route_layer(with_database.clone()))
+        .route("/", any(endpoints::call).with_state(endpoints.clone()).layer(from_fn(console::lead_browsers)))
+        .route("/health", get(health))
+        .route("/ready", readiness)
+        .route("/openapi.json", get(endpoints::describe).with_state(endpoints.clone()))
+        .fallback_service(any(endpoints::call).with_state(endpoints))
+        // Set before the CORS layer is added, so that the layer receives preflights for these routes.
+        .method_not_allowed_fallback(not_allowed);
     Router::new()
         .route("/status", get(status))
         .route("/metrics", get(metrics_text))
@@ -301,20 +314,13 @@ fn router(
         .route("/timestamp", get(cluster::timestamp).post(cluster::timestamps))
         .route_layer(observers)
         .with_state(Observed { access, process, metrics })
-        .route("/query", post(query::query).with_state(queries.clone()).route_layer(with_database.clone()))
-        .route("/blobs", post(blobs::add).with_state(queries.clone()).route_layer(with_database.clone()))
-        .route("/blobs/{id}", get(blobs::get).with_state(queries).route_layer(with_database.clone()))
-        .route("/elect-leader", post(cluster::elect).with_state(elections).route_layer(with_database.clone()))
-        .route("/tokens", tokens.route_layer(with_database))
-        .route("/", any(endpoints::call).with_state(endpoints.clone()).layer(from_fn(console::lead_browsers)))
+        .route("/query", post(query::query).with_state(queries).route_layer(with_database.clone()))
+        .route("/elect-leader", post(cluster::elect).with_state(elections).route_layer(with_database))
         .route("/console", get(console::file))
         .route("/console/", get(console::file))
         .route("/console/{*file}", get(console::file))
-        .route("/health", get(health))
-        .route("/ready", readiness)
-        .route("/openapi.json", get(endpoints::describe).with_state(endpoints.clone()))
-        .fallback_service(any(endpoints::call).with_state(endpoints))
         .method_not_allowed_fallback(not_allowed)
+        .merge(cors::allow(application, &config.cors_origins))
         .layer(DefaultBodyLimit::max(config.limits.max_http_body_bytes))
         .layer(Extension(body::MaxBytes(config.limits.max_http_body_bytes)))
         .layer(from_fn(measure::measured))

@@ -1,0 +1,169 @@
+//! Cross-origin resource sharing (CORS): lets pages of configured origins call an application's routes.
+//!
+//! Invariant: a listed origin can use endpoints and blobs, but never SQL, `/data` or the administrative routes. On a
+//! server without passwords a page acts as the superuser, so the route is the only thing that limits it.
+
+use super::{carried, once};
+use atoll_model::{Error, ErrorKind};
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::{HeaderName, HeaderValue, Method, header};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::Response;
+use serde::{Deserialize, Serialize};
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
+use url::Url;
+
+/// How long a browser may cache a preflight response.
+const PREFLIGHT_TTL: Duration = Duration::from_secs(600);
+
+/// A web origin, normalized to the form that browsers send in the `Origin` header.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+pub struct CorsOrigin(String);
+
+/// The error for text that is not a valid [`CorsOrigin`].
+#[derive(Debug, thiserror::Error)]
+#[error("invalid origin \"{text}\": {reason}")]
+pub struct InvalidOrigin {
+    text: String,
+    reason: &'static str,
+}
+
+impl FromStr for CorsOrigin {
+    type Err = InvalidOrigin;
+
+    fn from_str(text: &str) -> Result<Self, InvalidOrigin> {
+        let invalid = |reason: &'static str| InvalidOrigin { text: text.to_owned(), reason };
+        if text.contains('*') {
+            return Err(invalid("wildcards are not supported; list each origin"));
+        }
+        let url = Url::parse(text)
+            .ok()
+            .filter(|url| matches!(url.scheme(), "http" | "https") && !text.contains(','))
+            .ok_or_else(|| invalid("expected http://HOST[:PORT] or https://HOST[:PORT]"))?;
+        let origin = url.origin().ascii_serialization();
+        if url.as_str().strip_suffix('/') != Some(origin.as_str()) {
+            return Err(invalid("an origin has no user name, path, query or fragment"));
+        }
+        Ok(CorsOrigin(origin))
+    }
+}
+
+impl TryFrom<String> for CorsOrigin {
+    type Error = InvalidOrigin;
+
+    fn try_from(text: String) -> Result<Self, InvalidOrigin> {
+        text.parse()
+    }
+}
+
+/// The configured origins.
+#[derive(Clone)]
+struct AllowedOrigins(Arc<[CorsOrigin]>);
+
+impl AllowedOrigins {
+    fn contains(&self, origin: &HeaderValue) -> bool {
+        self.0.iter().any(|allowed| allowed.0.as_bytes() == origin.as_bytes())
+    }
+}
+
+/// The request extension that marks a request from an allowed origin.
+#[derive(Clone, Copy)]
+struct FromAllowedOrigin;
+
+/// Opens all routes of `router` to `origins`. Without origins, the router is unchanged.
+pub(super) fn allow(router: Router, origins: &[CorsOrigin]) -> Router {
+    if origins.is_empty() {
+        return router;
+    }
+    let origins = AllowedOrigins(Arc::from(origins));
+    let router = router.layer(from_fn_with_state(origins.clone(), mark));
+    // Credentials mode stays off, so a page cannot read responses with a login that the browser has cached.
+    let layer = CorsLayer::new()
+        .allow_origin(AllowOrigin::predicate(move |origin, _| origins.contains(origin)))
+        .allow_methods([Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::PATCH, Method::DELETE])
+        // Client libraries add headers of their own, such as `traceparent`, which the server ignores.
+        .allow_headers(AllowHeaders::mirror_request())
+        .expose_headers([
+            carried::SESSION,
+            HeaderName::from_static(once::REPLAYED),
+            header::ACCEPT_RANGES,
+            header::ALLOW,
+            header::CONTENT_RANGE,
+            header::ETAG,
+            header::LOCATION,
+            header::WWW_AUTHENTICATE,
+        ])
+        .max_age(PREFLIGHT_TTL);
+    router.layer(layer)
+}
+
+async fn mark(State(origins): State<AllowedOrigins>, mut request: Request, next: Next) -> Response {
+    if request.headers().get(header::ORIGIN).is_some_and(|origin| origins.contains(origin)) {
+        request.extensions_mut().insert(FromAllowedOrigin);
+    }
+    next.run(request).await
+}
+
+/// True if the request comes from an allowed origin and its route is open to that origin.
+pub(super) fn is_allowed(request: &Request) -> bool {
+    request.extensions().get::<FromAllowedOrigin>().is_some()
+}
+
+/// Keeps allowed origins out of a built-in route that endpoints may shadow. The preflight cannot do so: it succeeds
+/// for such a path, because only the catalog knows whether an endpoint serves it.
+///
+/// # Errors
+/// 42501 for a cross-origin request from an allowed origin.
+pub(super) fn reject(request: &Request) -> Result<(), Error> {
+    // The server's own origin may be listed too. Only the browser can set this header, not the page.
+    let is_same_origin = request.headers().get("sec-fetch-site").is_some_and(|site| site == "same-origin");
+    if !is_allowed(request) || is_same_origin {
+        return Ok(());
+    }
+    let message = format!("cross-origin requests to {} are not allowed", request.uri().path());
+    Err(Error::new(ErrorKind::InsufficientPrivilege, message)
+        .detail("The origins in cors_origins can use endpoints and blobs only.")
+        .hint("Create an endpoint for this operation."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn origins_are_normalized() {
+        for (text, normalized) in [
+            ("http://localhost:5173", "http://localhost:5173"),
+            (" HTTPS://App.Example.com:443/ ", "https://app.example.com"),
+            ("http://[0:0:0:0:0:0:0:1]:80", "http://[::1]"),
+            ("https://bücher.example", "https://xn--bcher-kva.example"),
+        ] {
+            assert_eq!(text.parse::<CorsOrigin>().expect("a valid origin").0, normalized);
+        }
+    }
+
+    #[test]
+    fn invalid_origins_are_rejected_with_the_reason() {
+        for (text, reason) in [
+            ("*", "wildcards"),
+            ("https://*.example.com", "wildcards"),
+            ("", "expected"),
+            ("null", "expected"),
+            ("localhost:3000", "expected"),
+            ("file:///index.html", "expected"),
+            ("http://localhost:99999", "expected"),
+            ("http://a.example,b.example", "expected"),
+            ("https://example.com/app/", "path"),
+            ("https://example.com?a=1", "query"),
+            ("https://ann@example.com", "user name"),
+        ] {
+            let error = text.parse::<CorsOrigin>().expect_err(text).to_string();
+            assert!(error.contains(reason), "{error}");
+        }
+    }
+}
