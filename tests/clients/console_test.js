@@ -1,7 +1,8 @@
 // The console in Chromium, as a person uses it, at a cluster of three nodes of which one dies meanwhile.
 //
-//   node console_test.js ADDRESS SQL_PORT VICTIM PID     ADDRESS, SQL_PORT: of the node that is used; VICTIM, PID: of another one
+//   node console_test.js ADDRESS SQL_PORT VICTIM PID PAGE_PORT     ADDRESS, SQL_PORT: of the node that is used; VICTIM, PID: of another one
 //
+// The nodes have http://127.0.0.1:PAGE_PORT in cors_origins.
 // ATOLL_SCREENSHOTS names a directory for pictures of every screen.
 const assert = require('node:assert/strict');
 const { execSync } = require('node:child_process');
@@ -11,7 +12,7 @@ const { gzipSync } = require('node:zlib');
 const { Client } = require('pg');
 const { chromium } = require('playwright-core');
 
-const [address, port, victim, pid] = process.argv.slice(2);
+const [address, port, victim, pid, pagePort] = process.argv.slice(2);
 const base = `http://${address}`;
 const HOSTILE = `<img src=x onerror="hit()">'; --`;
 const hostileName = `"${HOSTILE.replaceAll('"', '""')}"`;
@@ -250,6 +251,30 @@ async function foreignPage(browser, sql) {
   server.close();
 }
 
+async function allowedPage(browser, sql) {
+  await sql.query("CREATE ENDPOINT PUT '/echo' RETURNS ROW AS SELECT CAST(:text AS text) AS text");
+  const server = http.createServer((_, response) => response.setHeader('content-type', 'text/html').end('<p>app</p>'));
+  await new Promise((listens) => server.listen(Number(pagePort), '127.0.0.1', listens));
+  const app = await browser.newPage();
+  await app.goto(`http://127.0.0.1:${pagePort}/`);
+  const results = await app.evaluate(async (base) => {
+    const headers = { 'content-type': 'application/json' };
+    const echo = { method: 'PUT', body: '{"text": "hi"}', headers: { ...headers, 'idempotency-key': 'one' } };
+    const status = (path, options) => fetch(base + path, options).then((response) => response.status, () => 'blocked');
+    return [
+      await (await fetch(`${base}/echo`, echo)).json(),
+      (await fetch(`${base}/echo`, echo)).headers.get('idempotency-replayed'),
+      await status('/nothing'),
+      await status('/data/users'),
+      await status('/status'),
+      await status('/query', { method: 'POST', body: '{"query": "SELECT 1"}', headers }),
+    ];
+  }, base);
+  assert.deepEqual(results, [{ text: 'hi' }, 'true', 404, 403, 'blocked', 'blocked']);
+  await app.close();
+  server.close();
+}
+
 async function lostNode() {
   await open('Cluster');
   const card = page.getByRole('group', { name: `Node ${victim}` });
@@ -297,7 +322,7 @@ async function main() {
     const wrong = [];
     page.on('pageerror', (error) => wrong.push(error.stack));
     page.on('request', (request) => new URL(request.url()).origin === base || wrong.push(request.url()));
-    const steps = [firstView, () => map(sites), () => query(sites), activity, load, copies, streams, api, narrowAndDark, () => foreignPage(browser, sql), lostNode, logIn];
+    const steps = [firstView, () => map(sites), () => query(sites), activity, load, copies, streams, api, narrowAndDark, () => foreignPage(browser, sql), () => allowedPage(browser, sql), lostNode, logIn];
     for (const step of steps) {
       await step(sql).catch(async (error) => assert.fail(`${error.stack}\n${wrong}\n${await page.locator('body').innerText()}`));
     }

@@ -6,9 +6,11 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use atoll_front::CorsOrigin;
 use serde::{Deserialize, Serialize};
 
 use crate::memory::MemorySizes;
+use crate::text_file;
 use crate::units::{Addresses, ByteSize, Span};
 
 /// The commented example that `atoll config --example` prints.
@@ -24,6 +26,8 @@ pub struct ServeConfig {
     pub sql_addr: SocketAddr,
     /// Where HTTP clients connect.
     pub http_addr: Addresses,
+    /// The origins of the browser applications that may call endpoints.
+    pub cors_origins: Vec<CorsOrigin>,
     /// A file whose first line is the first password of the user `atoll`, if nobody has any yet.
     pub password_file: Option<PathBuf>,
     /// This node's number in its cluster; without one, the process is a database by itself.
@@ -163,6 +167,7 @@ impl Default for ServeConfig {
             data: PathBuf::from("atoll-data"),
             sql_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 5433)),
             http_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 8080)).into(),
+            cors_origins: vec![],
             password_file: None,
             node_id: None,
             join: vec![],
@@ -255,8 +260,7 @@ pub enum ConfigError {
 impl ServeConfig {
     /// Reads `path`, with defaults for what it leaves out.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        let text =
-            std::fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
+        let text = text_file::read(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
         toml::from_str(&text).map_err(|source| ConfigError::Parse { path: path.to_owned(), source: Box::new(source) })
     }
 

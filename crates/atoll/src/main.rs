@@ -25,6 +25,7 @@ mod serve_args;
 mod sql;
 mod status;
 mod term;
+mod text_file;
 mod txn;
 mod units;
 mod verify;

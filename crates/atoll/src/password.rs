@@ -10,6 +10,7 @@ use atoll_ports::session::{Database, Startup};
 use tokio::sync::watch;
 
 use crate::client::quote_literal;
+use crate::text_file;
 
 /// After how long it is tried again.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -20,9 +21,10 @@ const USER: &str = "atoll";
 /// The password in a file: its first line.
 ///
 /// # Errors
-/// `InvalidParameterValue`: there is none.
-pub fn in_file(text: &[u8]) -> Result<String> {
-    let line = std::str::from_utf8(text).ok().and_then(|text| text.lines().next()).filter(|line| !line.is_empty());
+/// `InvalidParameterValue`: there is none. `InvalidEncoding`: the file is not valid text.
+pub fn in_file(bytes: &[u8]) -> Result<String> {
+    let text = text_file::decode(bytes).map_err(|e| Error::new(ErrorKind::InvalidEncoding, e.to_string()))?;
+    let line = text.lines().next().filter(|line| !line.is_empty());
     let none =
         || Error::new(ErrorKind::InvalidParameterValue, "the file of the first password has none in its first line");
     line.map(str::to_owned).ok_or_else(none)

@@ -7,6 +7,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use atoll_front::CorsOrigin;
 use clap::Args;
 
 use crate::config::{ConfigError, Election, LogFormat, ServeConfig};
@@ -27,6 +28,9 @@ pub struct ServeArgs {
     /// Listen for HTTP clients here, or at several addresses with commas between them [default: 127.0.0.1:8080]
     #[arg(long, env = "ATOLL_HTTP_ADDR", value_name = "HOST:PORT")]
     pub http_addr: Option<Addresses>,
+    /// Let pages of this origin, such as `https://app.example.com`, call endpoints and use blobs (repeatable)
+    #[arg(long, env = "ATOLL_CORS_ORIGINS", value_name = "ORIGIN", value_delimiter = ',')]
+    cors_origins: Option<Vec<String>>,
     /// Give the user atoll the password in this file, if nobody has any yet
     #[arg(long, env = "ATOLL_PASSWORD_FILE", value_name = "FILE")]
     password_file: Option<PathBuf>,
@@ -149,6 +153,7 @@ impl ServeArgs {
         set(&mut c.data, self.data);
         set(&mut c.sql_addr, self.sql_addr);
         set(&mut c.http_addr, self.http_addr);
+        set(&mut c.cors_origins, self.cors_origins.as_deref().map(parse_origins).transpose()?);
         set(&mut c.password_file, self.password_file.map(Some));
         set(&mut c.node_id, self.node_id.map(Some));
         set(&mut c.join, self.join);
@@ -191,6 +196,15 @@ impl ServeArgs {
         c.validate()?;
         Ok(c)
     }
+}
+
+/// Parses `--cors-origins`. Blank items are skipped, so that an empty variable turns CORS off.
+fn parse_origins(items: &[String]) -> Result<Vec<CorsOrigin>, ConfigError> {
+    items
+        .iter()
+        .filter(|item| !item.trim().is_empty())
+        .map(|item| item.parse::<CorsOrigin>().map_err(|error| ConfigError::Invalid(format!("cors_origins: {error}"))))
+        .collect()
 }
 
 /// The variables of this process that start with `ATOLL_` and set nothing: most likely misspelt.

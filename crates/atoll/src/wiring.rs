@@ -257,6 +257,7 @@ pub fn front(config: &ServeConfig) -> Result<FrontConfig, StartError> {
     Ok(FrontConfig {
         sql_addr: config.sql_addr,
         http_addrs: config.http_addr.all().to_vec(),
+        cors_origins: config.cors_origins.clone(),
         tls: tls(config)?,
         limits: Limits {
             max_connections: config.limits.connections,
@@ -270,7 +271,10 @@ pub fn front(config: &ServeConfig) -> Result<FrontConfig, StartError> {
 
 /// What the user `atoll` is given for a password, if nobody has any.
 pub fn first_password(config: &ServeConfig) -> Result<Option<String>, StartError> {
-    config.password_file.as_deref().map(|path| Ok(password::in_file(&read(path)?)?)).transpose()
+    let Some(path) = &config.password_file else { return Ok(None) };
+    password::in_file(&read(path)?)
+        .map(Some)
+        .map_err(|e| StartError::File { path: path.display().to_string(), source: e.message().into() })
 }
 
 /// What this node shows to others, if the cluster has certificates.

@@ -81,7 +81,7 @@ pub(super) async fn run(folder: &Folder, server: SocketAddr, part: Option<&str>)
 
 fn read(text: &str) -> Result<Vec<Check>> {
     let mut checks: Vec<Check> = vec![];
-    let mut lines = text.strip_prefix('\u{feff}').unwrap_or(text).lines().zip(1..).peekable();
+    let mut lines = text.lines().zip(1..).peekable();
     while let Some((line, number)) = lines.next() {
         let wrong = |line, why: &str| Err(ApplicationError::Check { line, why: why.to_owned() });
         let Some(title) = line.strip_prefix("###") else {

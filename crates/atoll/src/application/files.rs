@@ -56,7 +56,7 @@ pub(super) fn read(folder: &Folder, manifest: &Manifest) -> Result<Vec<File>> {
         let statements = statements(&name, &text)?;
         Ok(File { name, statements })
     };
-    manifest.files.iter().map(file).collect()
+    manifest.files()?.iter().map(file).collect()
 }
 
 /// The sites that the files make.
@@ -66,8 +66,7 @@ pub(super) fn sites(files: &[File]) -> Vec<String> {
 
 fn statements(file: &str, text: &str) -> Result<Vec<Statement>> {
     let mut splitter = Splitter::default();
-    let mut pieces: Vec<Piece> =
-        text.strip_prefix('\u{feff}').unwrap_or(text).lines().flat_map(|line| splitter.push(line)).collect();
+    let mut pieces: Vec<Piece> = text.lines().flat_map(|line| splitter.push(line)).collect();
     pieces.extend(splitter.finish());
     let mut found = vec![];
     for piece in pieces {
@@ -122,7 +121,7 @@ fn without_comments(sql: &str) -> &str {
     let mut rest = sql.trim_start();
     loop {
         let behind = if let Some(comment) = rest.strip_prefix("--") {
-            comment.split_once('\n').map_or("", |(_, behind)| behind)
+            comment.split_once(['\n', '\r']).map_or("", |(_, behind)| behind)
         } else if rest.starts_with("/*") {
             match rest.split_once("*/") {
                 Some((_, behind)) => behind,
@@ -388,7 +387,7 @@ mod tests {
 
     #[test]
     fn files_are_read_statement_by_statement() {
-        let text = "\u{feff}-- a\n/* b */ CREATE TABLE t (id int);\r\n\n-- c\nSELECT ';' ;;";
+        let text = "-- a\n/* b */ CREATE TABLE t (id int);\r\n\n-- c\nSELECT ';' ;;";
         let read: Vec<(String, usize)> =
             statements("f", text).expect("two statements").into_iter().map(|s| (s.sql, s.line)).collect();
         assert_eq!(read, [("CREATE TABLE t (id int)".to_owned(), 2), ("SELECT ';'".to_owned(), 5)]);

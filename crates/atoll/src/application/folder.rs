@@ -1,30 +1,33 @@
 //! An application's folder: what `atoll.toml` says, and where its server keeps what it needs.
 //!
-//! Invariant: a URL that comes from the environment, and may hold a password, is written to no file and no message.
+//! Invariant: a variable's value may be a password, so it is written to no file that other users can read.
 
 use std::collections::BTreeMap;
 use std::env;
 use std::fs;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
+use super::variables::Variables;
 use super::{ApplicationError, Result};
 use crate::config::ServeConfig;
-use crate::password;
 use crate::placement::{Placement, SiteArg};
+use crate::{password, text_file};
 
 const MANIFEST: &str = "atoll.toml";
 
 /// Where the commands keep their files, in the application's folder.
 const KEPT: &str = ".atoll";
 
-/// `atoll.toml`
-#[derive(Debug, Deserialize)]
+/// `atoll.toml`, before its variables are expanded.
+#[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
     /// SQL files, in the order in which they are applied.
-    pub files: Vec<PathBuf>,
+    files: toml::Value,
     /// Database servers for sites that the files make: URLs, in which `${NAME}` stands for a variable.
     #[serde(default)]
     sites: BTreeMap<String, String>,
@@ -33,36 +36,29 @@ pub struct Manifest {
     server: toml::Table,
     /// From the environment, or else from `.env`.
     #[serde(skip)]
-    variables: BTreeMap<String, String>,
+    variables: Variables,
 }
 
 impl Manifest {
+    /// The SQL files, in the order in which they are applied.
+    pub fn files(&self) -> Result<Vec<PathBuf>> {
+        let files = self.variables.expand_list("files", &self.files).map_err(invalid_manifest)?;
+        files.try_into().map_err(|e: toml::de::Error| invalid_manifest(format!("files: {}", e.message())))
+    }
+
     /// Where the files' sites are: what the command line says counts more.
     pub fn placement(&self, known: &[String], args: &[SiteArg]) -> Result<Placement> {
         let mut placed = args.to_vec();
         for (name, url) in self.sites.iter().filter(|(name, _)| !args.iter().any(|arg| arg.is_of(name))) {
-            placed.push(SiteArg::from(format!("{name}={}", self.filled(name, url)?)));
+            let url = self.variables.expand(&format!("sites.{name}"), url).map_err(invalid_manifest)?;
+            placed.push(SiteArg::from(format!("{name}={url}")));
         }
         Ok(Placement::of(&placed, known)?)
     }
+}
 
-    /// A URL with the values of its variables.
-    fn filled(&self, site: &str, url: &str) -> Result<String> {
-        let wrong = |why: String| ApplicationError::Manifest { path: MANIFEST.into(), why };
-        let (mut out, mut rest) = (String::new(), url);
-        while let Some((before, behind)) = rest.split_once("${") {
-            let (name, after) =
-                behind.split_once('}').ok_or_else(|| wrong(format!("sites.{site}: `${{` is never closed")))?;
-            let value = env::var(name).ok().or_else(|| self.variables.get(name).cloned());
-            out.push_str(before);
-            out.push_str(&value.ok_or_else(|| {
-                wrong(format!("sites.{site} needs the variable {name}: set it, or write {name}=… into .env"))
-            })?);
-            rest = after;
-        }
-        out.push_str(rest);
-        Ok(out)
-    }
+fn invalid_manifest(why: String) -> ApplicationError {
+    ApplicationError::Manifest { path: MANIFEST.into(), why }
 }
 
 /// An application's folder.
@@ -102,7 +98,7 @@ impl Folder {
     /// Reads one of the application's own files.
     pub fn read(&self, file: &Path) -> Result<String> {
         let path = self.0.join(file);
-        fs::read_to_string(&path).map_err(|source| ApplicationError::File { path, source })
+        text_file::read(&path).map_err(|source| ApplicationError::File { path, source })
     }
 
     /// Makes the place for what the commands keep. It is nothing for a repository.
@@ -115,6 +111,17 @@ impl Folder {
         let path = self.kept(file);
         fs::create_dir_all(self.0.join(KEPT))
             .and_then(|()| fs::write(&path, text))
+            .map_err(|source| ApplicationError::File { path, source })
+    }
+
+    /// Writes a kept file that only its owner may read. Call [`Folder::prepare`] first.
+    pub fn write_private(&self, file: &str, text: &str) -> Result<()> {
+        let path = self.kept(file);
+        // The mode applies only to a new file.
+        let _ = fs::remove_file(&path);
+        let created = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
+        created
+            .and_then(|mut output| output.write_all(text.as_bytes()))
             .map_err(|source| ApplicationError::File { path, source })
     }
 
@@ -133,16 +140,22 @@ impl Folder {
     pub fn manifest(&self) -> Result<Manifest> {
         let path = self.0.join(MANIFEST);
         let text = self.read(Path::new(MANIFEST))?;
-        let mut manifest: Manifest =
-            toml::from_str(&text).map_err(|e| ApplicationError::Manifest { path, why: e.to_string() })?;
-        manifest.variables = fs::read_to_string(self.0.join(".env")).map(|text| variables(&text)).unwrap_or_default();
+        let mut manifest: Manifest = toml::from_str(&text).map_err(|e| {
+            // The message quotes the offending line.
+            let mut why = e.to_string();
+            if why.contains("${") {
+                why.push_str("HINT: Put each variable in a quoted string, also for a number or boolean: \"${NAME}\".");
+            }
+            ApplicationError::Manifest { path, why }
+        })?;
+        manifest.variables = Variables::read(&self.0.join(".env"));
         Ok(manifest)
     }
 
     /// The server's configuration: its files are in the application's folder, whatever the current one is.
     pub fn config(&self, manifest: &Manifest) -> Result<ServeConfig> {
         let wrong = |why: String| ApplicationError::Manifest { path: self.0.join(MANIFEST), why };
-        let mut server = manifest.server.clone();
+        let mut server = manifest.variables.expand_settings(&[], &manifest.server).map_err(wrong)?;
         server.entry("data").or_insert_with(|| toml::Value::String(format!("{KEPT}/data")));
         let mut config: ServeConfig =
             server.try_into().map_err(|e: toml::de::Error| wrong(format!("[server]: {}", e.message())))?;
@@ -192,31 +205,9 @@ fn last_started() -> Option<PathBuf> {
     Some(state.join("atoll/application"))
 }
 
-/// The lines `NAME=value` of a `.env`, as other programs read them: `export` before, quotes around, comments between.
-fn variables(text: &str) -> BTreeMap<String, String> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let line = |line: &str| {
-        let line = line.trim();
-        let (name, value) = line.strip_prefix("export ").unwrap_or(line).split_once('=')?;
-        let (name, value) = (name.trim(), value.trim());
-        let quoted = ['"', '\''].iter().find_map(|quote| value.strip_prefix(*quote)?.strip_suffix(*quote));
-        let plain = || value.split_once(" #").map_or(value, |(value, _)| value.trim_end());
-        (!name.starts_with('#')).then(|| (name.to_owned(), quoted.unwrap_or_else(plain).to_owned()))
-    };
-    text.lines().filter_map(line).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn variables_are_read_as_other_programs_read_them() {
-        let text = "\u{feff}# passwords\r\nA=1\r\n export B = \"x # y\" \nC='it''s'\nD=a=b # why\n\nE=\nF=p#1\n";
-        let read: Vec<(String, String)> = variables(text).into_iter().collect();
-        let expected = [("A", "1"), ("B", "x # y"), ("C", "it''s"), ("D", "a=b"), ("E", ""), ("F", "p#1")];
-        assert_eq!(read, expected.map(|(name, value)| (name.to_owned(), value.to_owned())));
-    }
 
     #[test]
     fn an_application_says_where_its_server_is() {
@@ -240,16 +231,5 @@ mod tests {
             write(wrong);
             assert!(matches!(config(), Err(ApplicationError::Manifest { .. })), "{wrong}");
         }
-    }
-
-    #[test]
-    fn urls_take_variables() {
-        let manifest: Manifest = toml::from_str("files = []").expect("it is TOML");
-        let manifest = Manifest { variables: variables("PASS=p$w"), ..manifest };
-        let filled = |url: &str| manifest.filled("shard0", url).ok();
-        assert_eq!(filled("postgres://a:${PASS}@h/d").as_deref(), Some("postgres://a:p$w@h/d"));
-        assert_eq!(filled("postgres://h/d").as_deref(), Some("postgres://h/d"));
-        assert_eq!(filled("postgres://a:${NO_SUCH_VARIABLE}@h/d"), None);
-        assert_eq!(filled("postgres://a:${PASS"), None);
     }
 }

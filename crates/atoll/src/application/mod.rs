@@ -8,6 +8,7 @@ mod files;
 mod folder;
 mod logs;
 mod process;
+mod variables;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

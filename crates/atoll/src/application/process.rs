@@ -45,7 +45,7 @@ pub(super) async fn ensure(folder: &Folder, config: ServeConfig) -> Result<(Clie
         until_free(*address).await?;
     }
     folder.prepare()?;
-    folder.write(CONFIG, &written)?;
+    folder.write_private(CONFIG, &written)?;
     let log = folder.kept(LOG);
     let output = OpenOptions::new().create(true).append(true).open(&log).map_err(|e| file(log.clone(), e))?;
     let errors = output.try_clone().map_err(|e| file(log, e))?;

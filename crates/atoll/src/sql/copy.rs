@@ -6,6 +6,7 @@ use std::io::{self, Read, Write};
 use super::ShellError;
 use super::run::{Shell, next_or_cancel};
 use crate::client::Event;
+use crate::text_file;
 
 /// Bytes read from the file at once.
 const CHUNK: usize = 256 << 10;
@@ -73,7 +74,7 @@ impl Shell {
             match next_or_cancel(&mut self.client).await? {
                 Event::CopyIn => match self.send_file(&mut file).await? {
                     Ok(()) => self.client.copy_finish().await?,
-                    Err(error) => self.client.copy_fail(&error.to_string()).await?,
+                    Err(error) => self.client.copy_fail(&format!("{}: {error}", command.path)).await?,
                 },
                 Event::CopyData(data) => file.write_all(&data)?,
                 Event::Complete(tag) if self.tags => writeln!(self.out, "{tag}")?,
@@ -91,9 +92,13 @@ impl Shell {
     }
 
     async fn send_file(&mut self, file: &mut File) -> Result<io::Result<()>, ShellError> {
+        let mut input = match text_file::reader(io::BufReader::with_capacity(CHUNK, file)) {
+            Ok(input) => input,
+            Err(error) => return Ok(Err(error)),
+        };
         let mut chunk = vec![0; CHUNK];
         loop {
-            match file.read(&mut chunk) {
+            match input.read(&mut chunk) {
                 Ok(0) => return Ok(Ok(())),
                 Ok(n) => self.client.copy_data(&chunk[..n]).await?,
                 Err(error) => return Ok(Err(error)),

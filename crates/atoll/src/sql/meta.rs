@@ -70,7 +70,7 @@ impl Shell {
         };
         let (outer, place) = (self.script.replace(path.to_owned()), (self.line, self.copy_lines));
         self.copy_lines = 0;
-        let ok = Box::pin(script(self, &mut io::BufReader::new(file))).await;
+        let ok = Box::pin(script(self, io::BufReader::new(file))).await;
         (self.script, (self.line, self.copy_lines)) = (outer, place);
         ok
     }

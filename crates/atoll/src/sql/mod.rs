@@ -17,7 +17,7 @@ use std::process::ExitCode;
 use clap::Args;
 
 use crate::client::{ClientError, Target};
-use crate::term;
+use crate::{term, text_file};
 pub use print::{Format, Printer, Style};
 use run::Shell;
 pub use run::next_or_cancel;
@@ -165,10 +165,10 @@ async fn batch(shell: &mut Shell, args: &SqlArgs) -> Result<End, ShellError> {
         shell.script = Some(file.display().to_string());
         shell.copy_lines = 0;
         let ok = if file.as_os_str() == "-" {
-            script(shell, &mut io::stdin().lock()).await?
+            script(shell, io::stdin().lock()).await?
         } else {
             match std::fs::File::open(file) {
-                Ok(opened) => script(shell, &mut io::BufReader::new(opened)).await?,
+                Ok(opened) => script(shell, io::BufReader::new(opened)).await?,
                 Err(error) => {
                     term::fail(format_args!("{}: {error}", file.display()));
                     return Ok(End::Failed);
@@ -182,18 +182,23 @@ async fn batch(shell: &mut Shell, args: &SqlArgs) -> Result<End, ShellError> {
             }
         }
     }
-    if args.command.is_empty() && args.file.is_empty() && !script(shell, &mut io::stdin().lock()).await? {
+    if args.command.is_empty() && args.file.is_empty() && !script(shell, io::stdin().lock()).await? {
         end = End::ScriptFailed;
     }
     Ok(end)
 }
 
 /// Runs the statements of `input`; false if one failed. Rows of `COPY ... FROM STDIN` follow it in the script, up to `\.`.
-async fn script(shell: &mut Shell, input: &mut dyn BufRead) -> Result<bool, ShellError> {
-    let (mut splitter, mut line, mut all_well) = (Splitter::default(), String::new(), true);
+async fn script(shell: &mut Shell, input: impl BufRead) -> Result<bool, ShellError> {
+    let mut input = text_file::reader(input).map_err(|error| shell.input_error(&error))?;
+    let (mut splitter, mut bytes, mut all_well) = (Splitter::default(), Vec::new(), true);
+    let mut lines_read = 0;
     loop {
-        line.clear();
-        let ended = input.read_line(&mut line)? == 0;
+        bytes.clear();
+        let ended = input.read_until(b'\n', &mut bytes).map_err(|error| shell.input_error(&error))? == 0;
+        lines_read += 1;
+        let line = str::from_utf8(&bytes)
+            .map_err(|_| shell.input_error(&text_file::invalid_utf8(lines_read + shell.copy_lines)))?;
         let pieces = if ended {
             splitter.finish().into_iter().collect()
         } else {
@@ -203,7 +208,7 @@ async fn script(shell: &mut Shell, input: &mut dyn BufRead) -> Result<bool, Shel
             let ok = match piece {
                 Piece::Statement(sql, number) => {
                     shell.line = number + shell.copy_lines;
-                    shell.execute(&sql, input).await?
+                    shell.execute(&sql, &mut *input).await?
                 }
                 Piece::Meta(command, number) => {
                     shell.line = number + shell.copy_lines;

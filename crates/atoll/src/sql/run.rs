@@ -119,7 +119,7 @@ impl Shell {
         let mut line = Vec::new();
         loop {
             line.clear();
-            if input.read_until(b'\n', &mut line)? == 0 {
+            if input.read_until(b'\n', &mut line).map_err(|error| self.input_error(&error))? == 0 {
                 break;
             }
             self.copy_lines += 1;
@@ -130,6 +130,12 @@ impl Shell {
         }
         self.client.copy_finish().await?;
         Ok(())
+    }
+
+    /// Adds the name of the running script to an error in reading it.
+    pub fn input_error(&self, error: &io::Error) -> io::Error {
+        let name = self.script.as_deref().filter(|name| *name != "-").unwrap_or("standard input");
+        io::Error::new(error.kind(), format!("{name}: {error}"))
     }
 
     /// Writes an error or a notice, with the script's name and line where there is one.

@@ -112,7 +112,7 @@ impl Splitter {
                     return length;
                 }
             }
-            Mode::LineComment if c == '\n' => self.mode = Mode::Plain,
+            Mode::LineComment if matches!(c, '\n' | '\r') => self.mode = Mode::Plain,
             Mode::BlockComment(depth) => match (c, next) {
                 ('/', Some('*')) => {
                     *depth += 1;
@@ -148,7 +148,7 @@ impl Splitter {
     pub fn finish(&mut self) -> Option<Piece> {
         let text = std::mem::take(&mut self.text);
         self.clear();
-        let only_comments = text.lines().all(|l| l.trim().is_empty() || l.trim_start().starts_with("--"));
+        let only_comments = text.split(['\n', '\r']).all(|l| l.trim().is_empty() || l.trim_start().starts_with("--"));
         (!only_comments).then(|| Piece::Statement(text.trim_end().to_owned(), self.first_line))
     }
 
@@ -204,6 +204,7 @@ mod tests {
     #[test]
     fn lines_are_counted_and_the_rest_is_kept() {
         assert_eq!(split("\n\nSELECT\n1;\n\\dt\nSELECT 2"), ["3:SELECT\n1;", "5:\\dt", "6:SELECT 2"]);
+        assert_eq!(split("-- a\rSELECT 1;\r-- b\rSELECT 2"), ["1:-- a\rSELECT 1;", "1:-- b\rSELECT 2"]);
         assert_eq!(split("-- nothing\n\n"), Vec::<String>::new());
     }
 

@@ -241,7 +241,9 @@ on_both!(psql, pgbench, psycopg, sqlalchemy, asyncpg, node_postgres, pgjdbc, tok
 
 #[test]
 fn the_console_at_three_nodes_of_which_one_dies() {
-    let cluster = atoll_e2e::cluster::Cluster::start(3);
+    let page_port = atoll_e2e::server::free_port().expect("a port");
+    let origin = format!("http://127.0.0.1:{page_port}");
+    let cluster = atoll_e2e::cluster::Cluster::start_with(3, &|_| vec![("ATOLL_CORS_ORIGINS", origin.clone())]);
     let has_sites = "SELECT count(DISTINCT node) FROM atoll.sites";
     cluster
         .eventually("each node has a site", |client| Ok(client.query(has_sites)?.scalar() == Some("3")))
@@ -256,6 +258,7 @@ fn the_console_at_three_nodes_of_which_one_dies() {
         used.address().port().to_string(),
         "3".to_owned(),
         victim.to_string(),
+        page_port.to_string(),
     ]);
     print!("{}", run(&mut command, ""));
 }
