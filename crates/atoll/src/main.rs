@@ -24,6 +24,7 @@ mod serve;
 mod serve_args;
 mod sql;
 mod status;
+mod text_file;
 mod txn;
 mod units;
 mod verify;
