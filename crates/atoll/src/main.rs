@@ -108,6 +108,7 @@ enum Command {
     #[command(after_help = "Examples:\n  \
         atoll load flights flights.csv.gz\n  \
         atoll load events 'logs/*.jsonl' --jobs 4 --max-errors 100\n  \
+        atoll load prices export.csv --encoding windows-1252 --decimal comma --ignore-extra\n  \
         zcat x.tsv.gz | atoll load t - --delimiter tab --null '\\N' --no-header\n\n\
         Rows that the server refuses go to FILE.rej with line, SQLSTATE and reason; more than --max-errors of\n\
         them stop the load. Exit codes: 0 all loaded but the allowed rejects, 1 stopped, 2 no connection.")]

@@ -7,6 +7,7 @@ use atoll_model::{SqlType, Value, Zone};
 use clap::ValueEnum;
 
 use super::layout::TableColumn;
+use super::records::split_fields;
 use crate::client::{ClientError, Target};
 
 /// The values of `--date-order`.
@@ -85,11 +86,7 @@ impl DateCheck {
 
     /// Examines one CSV row.
     pub fn observe(&mut self, line: u64, row: &[u8]) {
-        let (delimiter, mut quoted) = (self.delimiter, false);
-        let mut fields = row.split(move |byte| {
-            quoted ^= *byte == b'"';
-            !quoted && *byte == delimiter
-        });
+        let mut fields = split_fields(row, self.delimiter);
         let mut next = 0;
         for column in &mut self.columns {
             let Some(field) = fields.nth(column.field - next) else { return };

@@ -1,11 +1,21 @@
 //! JSON objects, and the rows that they are.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead};
 
 use memchr::memchr2;
+use serde_json::value::RawValue;
 
-use super::layout::TableColumn;
+use super::encoding;
+use super::layout::{TableColumn, find_column};
+use super::numbers::json_integer;
 use super::records::MAX_RECORD;
+use super::values::{BadRow, Kind, Replacement, ValueRules};
+
+/// The largest number of skipped keys that are reported.
+const MAX_SKIPPED_KEYS: usize = 20;
+/// The largest number of characters that are reported of a skipped key.
+const MAX_KEY_CHARS: usize = 64;
 
 /// Whether a JSON file that begins like this has its objects in an array, or over several lines, instead of one on each.
 pub fn spans_lines(head: &[u8]) -> bool {
@@ -113,48 +123,93 @@ impl Scan {
     }
 }
 
-/// Why a line of JSON is no row.
-#[derive(Debug, PartialEq, Eq)]
-pub struct BadLine(pub String);
+/// Converts JSON objects to CSV rows that have all columns of the table, in order. A missing key is NULL.
+pub struct JsonRows {
+    /// The table's columns.
+    pub columns: Vec<TableColumn>,
+    /// The first keys that were skipped.
+    pub skipped: BTreeSet<String>,
+    rules: ValueRules,
+    ignore_extra: bool,
+}
 
-/// Turns a JSON object into a CSV row with all columns of the table, in order; a missing key is NULL.
-pub fn json_row(line: &[u8], columns: &[TableColumn], out: &mut Vec<u8>) -> Result<(), BadLine> {
-    use serde_json::value::RawValue;
-    type Object<'a> = std::collections::BTreeMap<String, &'a RawValue>;
-    let text = std::str::from_utf8(line).map_err(|e| BadLine(format!("not UTF-8: {e}")))?;
-    let mut object: Object<'_> = serde_json::from_str(text).map_err(|e| BadLine(format!("not a JSON object: {e}")))?;
-    for (i, column) in columns.iter().enumerate() {
-        if i > 0 {
-            out.push(b',');
-        }
-        let Some(raw) = object.remove(&column.name).map(RawValue::get) else {
-            continue;
-        };
-        let value = match column.data_type.as_str() {
-            _ if raw == "null" => continue,
-            "json" | "jsonb" => raw.to_owned(),
-            "ARRAY" if raw.starts_with('[') => array_literal(raw)?,
-            _ if raw.starts_with('"') => unquoted(raw)?,
-            _ => raw.to_owned(),
-        };
-        out.push(b'"');
-        out.extend_from_slice(value.replace('"', "\"\"").as_bytes());
-        out.push(b'"');
+impl JsonRows {
+    /// Creates a converter. With `ignore_extra`, it skips keys that match no column.
+    pub fn new(columns: Vec<TableColumn>, rules: ValueRules, ignore_extra: bool) -> Self {
+        Self { columns, skipped: BTreeSet::new(), rules, ignore_extra }
     }
-    out.push(b'\n');
-    match object.keys().next() {
-        Some(unknown) => Err(BadLine(format!("the table has no column \"{unknown}\""))),
-        None => Ok(()),
+
+    /// Appends the row to `out`, without a line end. After an error, `out` may contain a part of it.
+    pub fn convert(&mut self, object: &[u8], out: &mut Vec<u8>) -> Result<(), BadRow> {
+        let values = self.values(object)?;
+        for (i, (column, raw)) in self.columns.iter().zip(values).enumerate() {
+            if i > 0 {
+                out.push(b',');
+            }
+            let Some(raw) = raw.filter(|raw| *raw != "null") else {
+                continue;
+            };
+            let kind = Kind::of(&column.data_type);
+            let value = match kind {
+                Kind::Json => raw.to_owned(),
+                _ if column.data_type == "ARRAY" && raw.starts_with('[') => array_literal(raw)?,
+                _ if raw.starts_with('"') => {
+                    let text = unquoted(raw)?;
+                    match self.rules.replacement(kind, &column.data_type, &text)? {
+                        None => text,
+                        Some(Replacement::Null) => continue,
+                        Some(Replacement::Number(number)) => number,
+                    }
+                }
+                Kind::Integer => json_integer(raw).unwrap_or_else(|| raw.to_owned()),
+                _ => raw.to_owned(),
+            };
+            out.push(b'"');
+            out.extend_from_slice(value.replace('"', "\"\"").as_bytes());
+            out.push(b'"');
+        }
+        Ok(())
+    }
+
+    /// Returns the JSON text of each column's value.
+    fn values<'a>(&mut self, object: &'a [u8]) -> Result<Vec<Option<&'a str>>, BadRow> {
+        let text = std::str::from_utf8(object)
+            .map_err(|_| BadRow::malformed(format!("not valid UTF-8; {}", encoding::HINT)))?;
+        let mut object: BTreeMap<String, &RawValue> =
+            serde_json::from_str(text).map_err(|e| BadRow::malformed(format!("not a JSON object: {e}")))?;
+        let mut values: Vec<Option<&str>> =
+            self.columns.iter().map(|column| object.remove(&column.name).map(RawValue::get)).collect();
+        let mut has_extra = false;
+        for (key, raw) in object {
+            match find_column(&self.columns, &key) {
+                Some(i) if values[i].is_none() => values[i] = Some(raw.get()),
+                _ if self.ignore_extra => {
+                    has_extra = true;
+                    if self.skipped.len() < MAX_SKIPPED_KEYS {
+                        self.skipped.insert(key.chars().take(MAX_KEY_CHARS).collect());
+                    }
+                }
+                _ => {
+                    let reason = format!("the table has no column \"{key}\"; skip extra keys with --ignore-extra");
+                    return Err(BadRow::malformed(reason));
+                }
+            }
+        }
+        // A wrapper such as {"data": [...]} must not become a row of NULLs.
+        if has_extra && values.iter().all(Option::is_none) {
+            return Err(BadRow::malformed("no key of the object matches a column of the table"));
+        }
+        Ok(values)
     }
 }
 
-fn unquoted(raw: &str) -> Result<String, BadLine> {
-    serde_json::from_str(raw).map_err(|e| BadLine(e.to_string()))
+fn unquoted(raw: &str) -> Result<String, BadRow> {
+    serde_json::from_str(raw).map_err(|e| BadRow::malformed(e.to_string()))
 }
 
 /// A JSON array as PostgreSQL's array literal.
-fn array_literal(raw: &str) -> Result<String, BadLine> {
-    let items: Vec<&serde_json::value::RawValue> = serde_json::from_str(raw).map_err(|e| BadLine(e.to_string()))?;
+fn array_literal(raw: &str) -> Result<String, BadRow> {
+    let items: Vec<&RawValue> = serde_json::from_str(raw).map_err(|e| BadRow::malformed(e.to_string()))?;
     let mut out = String::from("{");
     for (i, item) in items.iter().map(|i| i.get()).enumerate() {
         if i > 0 {
@@ -227,27 +282,44 @@ mod tests {
         }
     }
 
-    #[test]
-    fn json_becomes_csv_without_losing_anything() {
-        let column = |name: &str, data_type: &str| TableColumn {
+    fn rows(columns: &[(&str, &str)], ignore_extra: bool) -> JsonRows {
+        let column = |&(name, data_type): &(&str, &str)| TableColumn {
             name: name.into(),
             data_type: data_type.into(),
             nullable: true,
         };
-        let columns = [column("a", "numeric"), column("b", "text"), column("c", "jsonb"), column("d", "ARRAY")];
-        let row = |line: &str| {
-            let mut out = Vec::new();
-            json_row(line.as_bytes(), &columns, &mut out).map(|()| String::from_utf8(out).expect("UTF-8"))
-        };
+        JsonRows::new(columns.iter().map(column).collect(), ValueRules::default(), ignore_extra)
+    }
+
+    fn convert(rows: &mut JsonRows, object: &str) -> Result<String, String> {
+        let mut out = Vec::new();
+        rows.convert(object.as_bytes(), &mut out).map_err(|bad| bad.reason)?;
+        Ok(String::from_utf8(out).expect("UTF-8"))
+    }
+
+    #[test]
+    fn json_becomes_csv_without_losing_anything() {
+        let mut rows = rows(&[("a", "numeric"), ("b", "text"), ("c", "jsonb"), ("d", "ARRAY")], false);
+        let mut row = |object: &str| convert(&mut rows, object);
         assert_eq!(
             row(r#"{"b":"x\"y\n","a":12345678901234567890.123,"c":{"k":[1]},"d":["p,q",null,"\"",[1]]}"#),
             Ok("\"12345678901234567890.123\",\"x\"\"y\n\",\"{\"\"k\"\":[1]}\",\
-                \"{\"\"p,q\"\",NULL,\"\"\\\"\"\"\",{1}}\"\n"
+                \"{\"\"p,q\"\",NULL,\"\"\\\"\"\"\",{1}}\""
                 .into())
         );
-        assert_eq!(row(r#"{"b":null}"#), Ok(",,,\n".into()));
-        assert_eq!(row(r#"{"b":""}"#), Ok(",\"\",,\n".into()));
-        assert_eq!(row(r#"{"e":1}"#), Err(BadLine("the table has no column \"e\"".into())));
-        assert!(row("[1]").is_err() && row("{").is_err());
+        assert_eq!(row(r#"{"b":null}"#), Ok(",,,".into()));
+        assert_eq!(row(r#"{"a":"","b":""}"#), Ok(",\"\",,".into()));
+        assert!(row(r#"{"e":1}"#).is_err_and(|e| e.contains("no column \"e\"") && e.contains("--ignore-extra")));
+        assert!(row("[1]").is_err() && row("{").is_err() && row(r#"{"b":"x","B":"y"}"#).is_err());
+    }
+
+    #[test]
+    fn extra_keys_and_integral_numbers_are_accepted() {
+        let mut rows = rows(&[("id", "integer"), ("full_name", "text")], true);
+        assert_eq!(convert(&mut rows, r#"{"id":1.000,"fullName":1.0,"x":[]}"#), Ok("\"1\",\"1.0\"".into()));
+        assert_eq!(convert(&mut rows, r#"{"ID":"2.0"}"#), Ok("\"2\",".into()));
+        assert!(convert(&mut rows, r#"{"id":"1.000"}"#).is_err());
+        assert!(convert(&mut rows, r#"{"x":{"id":1}}"#).is_err());
+        assert_eq!(rows.skipped, BTreeSet::from(["x".to_owned()]));
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! Invariant: nothing is guessed where two readings are possible. A header decides by the table's columns; else the caller says it.
 
+use super::encoding;
+
 /// A column of the table, as far as a load depends on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableColumn {
@@ -16,6 +18,9 @@ pub struct TableColumn {
 /// What stands between fields, in files as people save them.
 const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
 
+/// The number of lines in which a header is looked for, to suggest `--skip-lines`.
+const HEADER_SEARCH_LINES: usize = 50;
+
 /// What the flags say of a file.
 #[derive(Clone, Copy, Debug)]
 pub struct Given<'a> {
@@ -27,6 +32,8 @@ pub struct Given<'a> {
     pub columns: &'a [String],
     /// What stands for NULL.
     pub null: &'a str,
+    /// Whether fields that match no column are skipped.
+    pub ignore_extra: bool,
 }
 
 /// The layout of a file.
@@ -34,8 +41,14 @@ pub struct Given<'a> {
 pub struct Layout {
     /// What stands between fields.
     pub delimiter: u8,
-    /// The columns of the file's fields, as the table has them.
+    /// The table's columns for the fields that are loaded, in the file's order.
     pub columns: Vec<TableColumn>,
+    /// For each field of a row, whether it is loaded.
+    pub loaded: Vec<bool>,
+    /// The names of the fields that are skipped.
+    pub skipped: Vec<String>,
+    /// The largest number of unnamed fields that may be skipped at the end of a row.
+    max_unnamed: usize,
     /// Delimiters behind the last field of each line.
     trailing: usize,
     /// Whether a line without any value cannot be a row, because one of its columns takes no NULL.
@@ -45,39 +58,54 @@ pub struct Layout {
 impl Layout {
     /// The layout that the flags give, and the header where there is one.
     pub fn new(header: Option<&[u8]>, table: &[TableColumn], given: &Given<'_>) -> Result<Self, String> {
-        let (delimiter, names) = match header {
+        let named = |names: Vec<String>| Header { delimiter: b',', names, unnamed: usize::MAX };
+        let Header { delimiter, names, unnamed } = match header {
             Some(header) if given.columns.is_empty() => read_header(header, table, given.delimiter)?,
-            _ if given.columns.is_empty() => (b',', table.iter().map(|c| c.name.clone()).collect()),
-            _ => (b',', given.columns.to_vec()),
+            _ if given.columns.is_empty() => named(table.iter().map(|c| c.name.clone()).collect()),
+            _ => named(given.columns.to_vec()),
         };
         let delimiter = given.delimiter.unwrap_or(delimiter);
-        let column = |name: &String| {
-            find(table, name).cloned().ok_or_else(|| {
-                let known: Vec<&str> = table.iter().map(|c| c.name.as_str()).collect();
-                format!(
-                    "table {} has no column \"{name}\"; it has {}. Name the file's columns with --columns, \
-                     or what stands between them with --delimiter",
-                    given.table,
-                    known.join(", ")
-                )
-            })
-        };
-        let columns = names.iter().map(column).collect::<Result<Vec<_>, _>>()?;
-        let needs_values = given.null.is_empty() && columns.len() > 1 && columns.iter().any(|c| !c.nullable);
-        Ok(Self { delimiter, columns, trailing: 0, needs_values })
+        let (mut columns, mut loaded, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
+        for name in names {
+            let position = find_column(table, &name);
+            loaded.push(position.is_some());
+            match position {
+                Some(position) => columns.push(table[position].clone()),
+                None => skipped.push(name),
+            }
+        }
+        if let Some(name) = skipped.first().filter(|_| !given.ignore_extra || columns.is_empty()) {
+            let known: Vec<&str> = table.iter().map(|c| c.name.as_str()).collect();
+            let advice = if columns.is_empty() {
+                "Use --no-header if the first line is data"
+            } else {
+                "Skip extra columns with --ignore-extra"
+            };
+            return Err(format!(
+                "table {} has no column \"{name}\"; it has {}. {advice}, name the file's columns with --columns, \
+                 or specify the delimiter with --delimiter",
+                given.table,
+                known.join(", ")
+            ));
+        }
+        let needs_values = given.null.is_empty() && loaded.len() > 1 && columns.iter().any(|c| !c.nullable);
+        let max_unnamed = if given.ignore_extra { unnamed } else { 0 };
+        Ok(Self { delimiter, columns, loaded, skipped, max_unnamed, trailing: 0, needs_values })
     }
 
-    /// Learns from the first row whether lines end with delimiters, as those of TPC-H's generator do.
+    /// Learns from the first row whether rows end with unnamed fields to skip, or with delimiters as in TPC-H's files.
     pub fn learn(&mut self, row: &[u8]) {
-        let more = count_fields(row, self.delimiter).saturating_sub(self.columns.len());
-        if ends_with(row.strip_suffix(b"\n").unwrap_or(row), self.delimiter, more) {
+        let more = count_fields(row, self.delimiter).saturating_sub(self.loaded.len());
+        if more <= self.max_unnamed {
+            self.loaded.resize(self.loaded.len() + more, false);
+        } else if ends_with(row.strip_suffix(b"\n").unwrap_or(row), self.delimiter, more) {
             self.trailing = more;
         }
     }
 
     /// Another delimiter that the first row speaks for, where this one leaves it in one piece.
     pub fn doubt(&self, row: &[u8]) -> Option<char> {
-        if self.columns.len() < 2 || count_fields(row, self.delimiter) > 1 {
+        if self.loaded.len() < 2 || count_fields(row, self.delimiter) > 1 {
             return None;
         }
         DELIMITERS.into_iter().find(|d| count_fields(row, *d) > 1).map(char::from)
@@ -88,7 +116,7 @@ impl Layout {
     pub fn row<'a>(&self, record: &'a [u8]) -> Option<&'a [u8]> {
         let line = record.strip_suffix(b"\n").unwrap_or(record);
         let blank = |b: &u8| b.is_ascii_whitespace() && *b != self.delimiter;
-        if (self.columns.len() > 1 && line.iter().all(blank))
+        if (self.loaded.len() > 1 && line.iter().all(blank))
             || (self.needs_values && line.iter().all(|b| *b == self.delimiter || blank(b)))
         {
             return None;
@@ -109,36 +137,74 @@ pub fn separator_line(record: &[u8]) -> Option<u8> {
     }
 }
 
-/// The delimiter with which a header names columns of the table, and the names.
-fn read_header(header: &[u8], table: &[TableColumn], given: Option<u8>) -> Result<(u8, Vec<String>), String> {
+/// Returns the number of the line in `head`, from `first_line` on, that names the most columns of the table.
+pub fn find_header(head: &[u8], first_line: u64, table: &[TableColumn], delimiter: Option<u8>) -> Option<u64> {
+    let lines = (1u64..).zip(head.split(|byte| *byte == b'\n')).skip_while(|&(line, _)| line < first_line);
+    let (mut best, mut most) = (None, 0);
+    for (line, text) in lines.take(HEADER_SEARCH_LINES) {
+        let known = read_header(text, table, delimiter).map_or(0, |header| header.known_names(table));
+        if known > most {
+            (best, most) = (Some(line), known);
+        }
+    }
+    best
+}
+
+/// A header, split at one delimiter.
+struct Header {
+    delimiter: u8,
+    names: Vec<String>,
+    /// The number of fields without a name that follow `names`.
+    unnamed: usize,
+}
+
+impl Header {
+    fn known_names(&self, table: &[TableColumn]) -> usize {
+        self.names.iter().filter(|name| find_column(table, name).is_some()).count()
+    }
+}
+
+/// Splits a header at the delimiter with which it names columns of the table.
+fn read_header(header: &[u8], table: &[TableColumn], given: Option<u8>) -> Result<Header, String> {
     let candidates = given.map_or(DELIMITERS.to_vec(), |delimiter| vec![delimiter]);
     let mut readings = Vec::new();
     for delimiter in candidates {
         let record = fields(header, delimiter).ok_or("the header cannot be read")?;
         let names =
             record.iter().map(|name| std::str::from_utf8(name).map(str::to_owned)).collect::<Result<Vec<_>, _>>();
-        let mut names = names.map_err(|_| "the header is not UTF-8: save the file as UTF-8")?;
+        let mut names = names.map_err(|_| format!("the header is not valid UTF-8; {}", encoding::HINT))?;
         while names.len() > 1 && names.last().is_some_and(|name| name.trim().is_empty()) {
             names.pop();
         }
-        let known = names.iter().filter(|name| find(table, name).is_some()).count();
-        readings.push((delimiter, known == names.len(), known, names));
+        let reading = Header { delimiter, unnamed: record.len() - names.len(), names };
+        let known = reading.known_names(table);
+        readings.push((known == reading.names.len(), known, reading));
     }
-    let fitting = readings.iter().filter(|(_, fits, ..)| *fits).count();
+    let fitting = readings.iter().filter(|(fits, ..)| *fits).count();
     // A comma is what one expects, whatever else the names of columns contain.
-    if fitting > 1 && readings.first().is_some_and(|(_, fits, ..)| !fits) {
+    if fitting > 1 && readings.first().is_some_and(|(fits, ..)| !fits) {
         return Err(
             "the header names columns of the table with more than one delimiter: say which with --delimiter".into()
         );
     }
     // The first that fits; where none does, the one that comes closest tells what is wrong. Of equals `max_by_key` takes the last.
-    let best = readings.into_iter().rev().max_by_key(|(_, fits, known, _)| (*fits, if *fits { 0 } else { *known }));
-    best.map(|(delimiter, _, _, names)| (delimiter, names)).ok_or_else(|| "the header cannot be read".into())
+    let best = readings.into_iter().rev().max_by_key(|(fits, known, _)| (*fits, if *fits { 0 } else { *known }));
+    best.map(|(_, _, reading)| reading).ok_or_else(|| "the header cannot be read".into())
 }
 
-fn find<'a>(table: &'a [TableColumn], name: &str) -> Option<&'a TableColumn> {
-    let exact = table.iter().find(|c| c.name == *name);
-    exact.or_else(|| table.iter().find(|c| c.name.eq_ignore_ascii_case(name.trim())))
+/// Returns the position of the column that a header name or JSON key refers to.
+///
+/// If no column has that name, `Full Name` and `fullName` also match `full_name`, unless they match several columns.
+pub fn find_column(table: &[TableColumn], name: &str) -> Option<usize> {
+    fn letters(name: &str) -> impl Iterator<Item = char> {
+        name.trim().chars().filter(|c| !matches!(c, ' ' | '\u{a0}' | '_' | '-' | '"')).flat_map(char::to_lowercase)
+    }
+    let exact = table.iter().position(|c| c.name == name);
+    exact.or_else(|| table.iter().position(|c| c.name.eq_ignore_ascii_case(name.trim()))).or_else(|| {
+        let mut similar = (0..table.len()).filter(|&i| letters(&table[i].name).eq(letters(name)));
+        let first = similar.next()?;
+        similar.next().is_none().then_some(first)
+    })
 }
 
 fn fields(record: &[u8], delimiter: u8) -> Option<csv::ByteRecord> {
@@ -165,7 +231,7 @@ mod tests {
     }
 
     fn given(delimiter: Option<u8>) -> Given<'static> {
-        Given { table: "t", delimiter, columns: &[], null: "" }
+        Given { table: "t", delimiter, columns: &[], null: "", ignore_extra: false }
     }
 
     #[test]
@@ -186,6 +252,7 @@ mod tests {
             ("id;;\n", ';', "id"),
             ("id,a;b\n", ',', "id a;b"),
             ("a;b\n", ',', "a;b"),
+            ("\"id\", \"name\"\n", ',', "id name"),
         ] {
             assert_eq!(read(header, None), Ok((delimiter, columns.into())), "{header:?}");
         }
@@ -199,6 +266,39 @@ mod tests {
             let refused = read(header, delimiter).expect_err(header);
             assert!(refused.contains(reason) && refused.contains("--delimiter"), "{header:?}: {refused}");
         }
+    }
+
+    #[test]
+    fn names_match_loosely_unless_that_is_ambiguous() {
+        let column = |name: &str| TableColumn { name: name.into(), data_type: "text".into(), nullable: true };
+        let table = ["full_name", "größe", "a_b", "ab"].map(column);
+        for (name, position) in
+            [("Full Name", Some(0)), ("fullName", Some(0)), ("GRÖßE", Some(1)), ("AB", Some(3)), ("a b", None)]
+        {
+            assert_eq!(find_column(&table, name), position, "{name}");
+        }
+    }
+
+    #[test]
+    fn extra_fields_are_skipped_on_request() {
+        let ignoring = Given { ignore_extra: true, ..given(None) };
+        let loaded = |header: Option<&str>, first: &str| {
+            let mut layout = Layout::new(header.map(str::as_bytes), &table(), &ignoring)?;
+            layout.learn(first.as_bytes());
+            Ok::<_, String>(layout.loaded)
+        };
+        assert_eq!(loaded(Some("x;id;name\n"), "0;1;a\n"), Ok(vec![false, true, true]));
+        assert_eq!(loaded(Some("id,name,\n"), "1,a,note\n"), Ok(vec![true, true, false]));
+        assert_eq!(loaded(Some("id,name\n"), "1,Smith, Jo\n"), Ok(vec![true, true]));
+        assert_eq!(loaded(None, "1,2,3,4,5,6\n"), Ok(vec![true, true, true, true, true, false]));
+        assert!(loaded(Some("x,y\n"), "1,2\n").is_err());
+    }
+
+    #[test]
+    fn a_header_below_a_title_is_found() {
+        assert_eq!(find_header(b"Report\nName,Smith\n\nid;name;x\n1;a;2\n", 1, &table(), None), Some(4));
+        assert_eq!(find_header(b"id,x\n1,a\n", 1, &table(), None), Some(1));
+        assert_eq!(find_header(b"x,y\n1,2\n", 1, &table(), None), None);
     }
 
     #[test]

@@ -5,11 +5,14 @@
 
 mod account;
 mod blobs;
+mod csv_rows;
 mod dates;
 mod directory;
+mod encoding;
 mod interrupt;
 mod json;
 mod layout;
+mod numbers;
 pub mod pipeline;
 pub mod progress;
 mod reader;
@@ -18,7 +21,7 @@ mod rejects;
 #[cfg(test)]
 mod tests;
 mod text;
-mod utf16;
+mod values;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,6 +31,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use clap::{Args, ValueEnum};
+use encoding_rs::Encoding;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::client::{ClientError, Target, quote_literal};
@@ -36,6 +40,7 @@ use account::Account;
 use dates::DateOrderArg;
 use interrupt::Interrupt;
 use layout::TableColumn;
+use numbers::{DecimalSeparator, ThousandsSeparator};
 use pipeline::{Counters, Loader, Reject, RejectSink};
 use progress::{Measure, Progress};
 use reader::{Ended, Reader};
@@ -65,6 +70,15 @@ pub struct LoadArgs {
     /// The form of the files [default: by name: .json, .jsonl and .ndjson are JSON, others CSV]
     #[arg(long)]
     format: Option<Format>,
+    /// The encoding of files that have no byte order mark, such as windows-1252, macintosh or gbk [default: utf-8]
+    #[arg(long, value_name = "NAME", value_parser = encoding::parse_label)]
+    encoding: Option<&'static Encoding>,
+    /// Skip this many lines, such as a title, at the start of a CSV file
+    #[arg(long, default_value_t = 0, value_name = "N")]
+    skip_lines: u64,
+    /// Skip CSV columns and JSON keys that the table does not have
+    #[arg(long)]
+    ignore_extra: bool,
     /// The columns of a CSV file, in its order, instead of its header's
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     columns: Vec<String>,
@@ -74,9 +88,18 @@ pub struct LoadArgs {
     /// What stands between the fields of a CSV file [default: what its header tells, or a comma]
     #[arg(short, long, value_parser = delimiter)]
     delimiter: Option<char>,
-    /// What stands for NULL in a CSV file, unquoted
+    /// The text that means NULL in an unquoted CSV field
     #[arg(long, default_value = "", value_name = "TEXT")]
     null: String,
+    /// Remove blanks around CSV fields; quoted text keeps the blanks within its quotes
+    #[arg(long)]
+    trim: bool,
+    /// The decimal separator in number columns [default: point]
+    #[arg(long, value_name = "SEPARATOR")]
+    decimal: Option<DecimalSeparator>,
+    /// The thousands separator in number columns [default: none]
+    #[arg(long, value_name = "SEPARATOR")]
+    thousands: Option<ThousandsSeparator>,
     /// The order of day, month and year in dates like 02.01.2001 [default: the server's DateStyle, normally mdy]
     #[arg(long, value_name = "ORDER")]
     date_order: Option<DateOrderArg>,
@@ -314,8 +337,8 @@ async fn load_file(
     if let Some(first) = rejects.first() {
         term::say(format_args!("{shown}: rejected rows are in {}; {unit} {first}", rejects.path().display()));
     }
-    for doubt in &ended.date_doubts {
-        term::say(format_args!("{shown}: warning: {}", doubt.warning(unit)));
+    for warning in &ended.warnings {
+        term::say(format_args!("{shown}: warning: {warning}"));
     }
     if let Some(failure) = &outcome.failure {
         term::fail(format_args!("{shown}: {failure}"));

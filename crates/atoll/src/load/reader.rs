@@ -1,4 +1,4 @@
-//! Reads a file into batches: CSV records as they stand, JSON objects turned into CSV.
+//! Reads a file into batches: CSV records and JSON objects are converted to the CSV that COPY takes.
 
 use std::io;
 use std::path::Path;
@@ -7,13 +7,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::mpsc;
 
-use super::dates::{DateCheck, Doubt};
-use super::json::{Objects, json_row, spans_lines};
-use super::layout::{Given, Layout, TableColumn, separator_line};
+use super::csv_rows::CsvRows;
+use super::dates::DateCheck;
+use super::encoding::check_utf8;
+use super::json::{JsonRows, Objects, spans_lines};
+use super::layout::{Given, Layout, TableColumn, find_header, separator_line};
+use super::numbers::NumberFormat;
 use super::pipeline::{Batch, Counters, Reject};
 use super::records::Records;
 use super::rejects::RejectFile;
 use super::text::{self, Buffered};
+use super::values::{BadRow, ValueRules};
 use super::{Format, LoadArgs};
 use crate::client::{quote_ident, quote_literal};
 
@@ -23,8 +27,8 @@ const BATCH_BYTES: usize = 32 << 20;
 /// A file that is being read.
 pub struct Reader {
     args: LoadArgs,
-    columns: Vec<TableColumn>,
     source: Source,
+    converter: Converter,
     /// The first row of a CSV file, which was read to learn from it.
     first: Option<(u64, Vec<u8>)>,
     statement: Arc<str>,
@@ -35,17 +39,35 @@ pub struct Reader {
 }
 
 enum Source {
-    Csv(Records<Buffered>, Layout),
-    JsonLines(Records<Buffered>),
+    /// CSV records or JSON lines.
+    Records(Records<Buffered>),
     JsonObjects(Objects<Buffered>),
 }
 
 impl Source {
     fn next(&mut self, out: &mut Vec<u8>) -> io::Result<Option<u64>> {
         match self {
-            Self::Csv(records, _) | Self::JsonLines(records) => records.next(out),
+            Self::Records(records) => records.next(out),
             Self::JsonObjects(objects) => objects.next(out),
         }
+    }
+}
+
+enum Converter {
+    Csv(CsvRows),
+    Json(JsonRows),
+}
+
+impl Converter {
+    fn warnings(&self) -> Vec<String> {
+        let quote = |name: &String| format!("\"{name}\"");
+        let (skipped, padding): (Vec<String>, Option<String>) = match self {
+            Self::Csv(rows) => (rows.layout.skipped.iter().map(quote).collect(), rows.warning()),
+            Self::Json(rows) => (rows.skipped.iter().map(quote).collect(), None),
+        };
+        // The list reveals a misspelled name, whose column would otherwise stay empty unnoticed.
+        let skipped = (!skipped.is_empty()).then(|| format!("skipped extra columns: {}", skipped.join(", ")));
+        skipped.into_iter().chain(padding).collect()
     }
 }
 
@@ -56,8 +78,8 @@ pub struct Ended {
     pub rest: Option<u64>,
     /// What was wrong there.
     pub error: Option<io::Error>,
-    /// The columns whose dates may be in another order than the server assumes.
-    pub date_doubts: Vec<Doubt>,
+    /// Warnings about values that were skipped or may have been misread.
+    pub warnings: Vec<String>,
 }
 
 impl Reader {
@@ -75,20 +97,30 @@ impl Reader {
         counters: Arc<Counters>,
         rejects: Arc<RejectFile>,
     ) -> Result<Self, String> {
-        let text = text::open(file, read).map_err(|e| e.to_string())?;
+        let numbers = NumberFormat::new(args.decimal, args.thousands)?;
+        let rules = ValueRules { numbers, null: args.null.clone(), trim: args.trim };
+        let text = text::open(file, args.encoding, read).map_err(|e| e.to_string())?;
         let mut first = None;
-        let source = match args.format.unwrap_or_else(|| Format::of(file)) {
-            Format::Json if spans_lines(&text.head) => Source::JsonObjects(Objects::new(text.input)),
-            Format::Json => Source::JsonLines(Records::new(text.input, None)),
+        let (source, converter) = match args.format.unwrap_or_else(|| Format::of(file)) {
+            Format::Json => {
+                let source = if spans_lines(&text.head) {
+                    Source::JsonObjects(Objects::new(text.input))
+                } else {
+                    Source::Records(Records::new(text.input, None))
+                };
+                (source, Converter::Json(JsonRows::new(columns, rules, args.ignore_extra)))
+            }
             Format::Csv => {
                 let mut records = Records::new(text.input, Some(b'"'));
-                let layout = begin(&args, &columns, &mut records, &mut first)?;
-                Source::Csv(records, layout)
+                let layout = begin(&args, &columns, &text.head, &mut records, &mut first)?;
+                (Source::Records(records), Converter::Csv(CsvRows::new(layout, rules)))
             }
         };
-        let (columns_read, delimiter, null) = match &source {
-            Source::Csv(_, layout) => (layout.columns.as_slice(), char::from(layout.delimiter), args.null.as_str()),
-            _ => (columns.as_slice(), ',', ""),
+        let (columns_read, delimiter, null) = match &converter {
+            Converter::Csv(rows) => {
+                (rows.layout.columns.as_slice(), char::from(rows.layout.delimiter), args.null.as_str())
+            }
+            Converter::Json(rows) => (rows.columns.as_slice(), ',', ""),
         };
         let dates = if check_dates { DateCheck::new(columns_read, delimiter as u8) } else { DateCheck::default() };
         let names: Vec<String> = columns_read.iter().map(|c| quote_ident(&c.name)).collect();
@@ -100,7 +132,13 @@ impl Reader {
             quote_literal(null)
         );
         let (statement, batch) = (statement.into(), Batch::default());
-        Ok(Self { args, columns, source, first, statement, batch, dates, counters, rejects })
+        let must_load_all = args.max_errors == 0 && args.from_line <= 1 && args.to_line.is_none();
+        let reader = Self { args, source, converter, first, statement, batch, dates, counters, rejects };
+        if must_load_all {
+            // Failing before the first row is loaded lets the user repeat the command with --encoding.
+            check_utf8(&text.head, reader.line())?;
+        }
+        Ok(reader)
     }
 
     /// What is counted: objects where lines are none.
@@ -112,7 +150,7 @@ impl Reader {
     fn line(&self) -> u64 {
         match (&self.first, &self.source) {
             (Some((line, _)), _) => *line,
-            (None, Source::Csv(records, _) | Source::JsonLines(records)) => records.line,
+            (None, Source::Records(records)) => records.line,
             (None, Source::JsonObjects(objects)) => objects.number,
         }
     }
@@ -123,12 +161,8 @@ impl Reader {
         loop {
             if self.counters.stop.load(Ordering::Acquire) {
                 // What was read but not sent counts as not read.
-                let unsent = self.batch.lines.first().copied();
-                return Ended {
-                    rest: Some(unsent.unwrap_or(self.line())),
-                    error: None,
-                    date_doubts: self.dates.doubts(),
-                };
+                let rest = self.batch.lines.first().copied().unwrap_or(self.line());
+                return self.finish(Some(rest), None);
             }
             let before = self.line();
             match self.step(&mut record) {
@@ -137,15 +171,24 @@ impl Reader {
                 Err(error) => {
                     // The rows before are good.
                     self.send(sender);
-                    return Ended { rest: Some(before), error: Some(error), date_doubts: self.dates.doubts() };
+                    return self.finish(Some(before), Some(error));
                 }
             }
-            if self.batch.len() >= self.args.batch_rows as usize || self.batch.data.len() >= BATCH_BYTES {
+            // The source rows may be much larger than the converted ones, if columns are skipped.
+            let bytes = self.batch.data.len().max(self.batch.raw.as_ref().map_or(0, |(raw, _)| raw.len()));
+            if self.batch.len() >= self.args.batch_rows as usize || bytes >= BATCH_BYTES {
                 self.send(sender);
             }
         }
         self.send(sender);
-        Ended { date_doubts: self.dates.doubts(), ..Ended::default() }
+        self.finish(None, None)
+    }
+
+    fn finish(self, rest: Option<u64>, error: Option<io::Error>) -> Ended {
+        let unit = self.unit();
+        let mut warnings = self.converter.warnings();
+        warnings.extend(self.dates.doubts().iter().map(|doubt| doubt.warning(unit)));
+        Ended { rest, error, warnings }
     }
 
     /// Reads one record; false at the end.
@@ -171,38 +214,41 @@ impl Reader {
     }
 
     fn take(&mut self, line: u64, record: &[u8]) -> io::Result<()> {
-        if let Source::Csv(_, layout) = &self.source {
-            let Some(row) = layout.row(record) else {
-                return Ok(());
-            };
-            if row == b"\\." {
-                // Servers before PostgreSQL 18 would take it for the end of the data.
-                return self.refuse(line, record, "a line that is only \\. ends a COPY; quote it");
+        let start = self.batch.data.len();
+        let (source, converted) = match &mut self.converter {
+            Converter::Csv(rows) => {
+                let Some(row) = rows.layout.row(record) else {
+                    return Ok(());
+                };
+                (row, rows.convert(line, row, &mut self.batch.data))
             }
-            self.dates.observe(line, row);
-            self.batch.data.extend_from_slice(row);
-            self.batch.data.push(b'\n');
-            self.batch.end_row(line);
-            return Ok(());
+            Converter::Json(_) if record.trim_ascii_start().is_empty() => return Ok(()),
+            Converter::Json(rows) => {
+                (record.strip_suffix(b"\n").unwrap_or(record), rows.convert(record, &mut self.batch.data))
+            }
+        };
+        let batch = &mut self.batch;
+        if let Err(bad) = converted {
+            batch.data.truncate(start);
+            return self.refuse(line, record, &bad);
         }
-        if record.trim_ascii_start().is_empty() {
-            return Ok(());
+        self.dates.observe(line, &batch.data[start..]);
+        // The reject file shows source rows. A batch stores them separately only once a row was changed.
+        if batch.raw.is_none() && batch.data[start..] != *source {
+            batch.raw = Some((batch.data[..start].to_vec(), batch.ends.clone()));
         }
-        let before = self.batch.data.len();
-        if let Err(bad) = json_row(record, &self.columns, &mut self.batch.data) {
-            self.batch.data.truncate(before);
-            return self.refuse(line, record, &bad.0);
+        if let Some((raw, ends)) = &mut batch.raw {
+            raw.extend_from_slice(source);
+            raw.push(b'\n');
+            ends.push(raw.len());
         }
-        self.dates.observe(line, &self.batch.data[before..]);
-        self.batch.end_row(line);
-        let (raw, ends) = self.batch.raw.get_or_insert_default();
-        raw.extend_from_slice(record);
-        ends.push(raw.len());
+        batch.data.push(b'\n');
+        batch.end_row(line);
         Ok(())
     }
 
-    fn refuse(&self, line: u64, row: &[u8], reason: &str) -> io::Result<()> {
-        self.rejects.write(&Reject { line, sqlstate: "22P04", reason, row })?;
+    fn refuse(&self, line: u64, row: &[u8], bad: &BadRow) -> io::Result<()> {
+        self.rejects.write(&Reject { line, sqlstate: bad.sqlstate, reason: &bad.reason, row })?;
         if self.counters.rejected.fetch_add(1, Ordering::AcqRel) >= self.args.max_errors {
             self.counters.stop.store(true, Ordering::Release);
         }
@@ -224,9 +270,11 @@ impl Reader {
 fn begin(
     args: &LoadArgs,
     columns: &[TableColumn],
+    head: &[u8],
     records: &mut Records<Buffered>,
     first: &mut Option<(u64, Vec<u8>)>,
 ) -> Result<Layout, String> {
+    records.skip_lines(args.skip_lines).map_err(|e| e.to_string())?;
     let mut next = |says: &dyn Fn(&[u8]) -> bool| loop {
         let mut record = Vec::new();
         match records.next(&mut record).map_err(|e| e.to_string())? {
@@ -248,15 +296,33 @@ fn begin(
             return Err("the file is empty; a header was expected".into());
         }
     }
-    let given =
-        Given { table: args.table.as_deref().unwrap_or_default(), delimiter, columns: &args.columns, null: &args.null };
-    let mut layout = Layout::new(header.as_ref().map(|(_, record)| record.as_slice()), columns, &given)?;
+    let given = Given {
+        table: args.table.as_deref().unwrap_or_default(),
+        delimiter,
+        columns: &args.columns,
+        null: &args.null,
+        ignore_extra: args.ignore_extra,
+    };
+    let suggest_skipping = |error: String| {
+        let line = header.as_ref().filter(|_| args.columns.is_empty()).map(|(line, _)| *line);
+        match line.and_then(|line| find_header(head, line, columns, delimiter).filter(|found| *found > line)) {
+            Some(found) => {
+                format!(
+                    "the header seems to be in line {found}; skip the lines above it with --skip-lines {}",
+                    found - 1
+                )
+            }
+            None => error,
+        }
+    };
+    let header_text = header.as_ref().map(|(_, record)| record.as_slice());
+    let mut layout = Layout::new(header_text, columns, &given).map_err(suggest_skipping)?;
     *first = next(&|record: &[u8]| layout.row(record).is_some())?;
     if let Some((_, row)) = first {
         let is_told = delimiter.is_some() || (header.is_some() && args.columns.is_empty());
         // Where bad rows are allowed, this may be one.
         if let Some(other) = layout.doubt(row).filter(|_| !is_told && args.max_errors == 0) {
-            let n = layout.columns.len();
+            let n = layout.loaded.len();
             return Err(format!(
                 "the first row has no comma, and {n} columns are expected: is --delimiter '{other}' missing?"
             ));

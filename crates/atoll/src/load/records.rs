@@ -1,7 +1,7 @@
 //! Cuts text into lines, or into CSV records, which may span lines.
 //!
-//! Invariant: a record reaches the server byte for byte (but for its line end), so nothing is reinterpreted on the way, and a
-//! rejected row can be given back as it was.
+//! Invariant: a record is returned byte for byte, except for its line end, so that a rejected row can be written as
+//! it was.
 
 use std::io::{self, BufRead, Read};
 
@@ -9,6 +9,15 @@ use memchr::{memchr_iter, memchr2};
 
 /// The longest record; a quote that is never closed would otherwise swallow the file.
 pub const MAX_RECORD: usize = 64 << 20;
+
+/// Splits a CSV row as COPY does: a quote anywhere in a field starts or ends a quoted part. Fields keep their quotes.
+pub fn split_fields(row: &[u8], delimiter: u8) -> impl Iterator<Item = &[u8]> {
+    let mut quoted = false;
+    row.split(move |byte| {
+        quoted ^= *byte == b'"';
+        !quoted && *byte == delimiter
+    })
+}
 
 /// Lines, or CSV records, which may span lines.
 pub struct Records<R> {
@@ -22,6 +31,15 @@ impl<R: BufRead> Records<R> {
     /// Reads records whose fields may be quoted with `quote`; without it, plain lines.
     pub fn new(input: R, quote: Option<u8>) -> Self {
         Self { input, quote, line: 1 }
+    }
+
+    /// Skips up to `count` lines, without regard to quotes.
+    pub fn skip_lines(&mut self, count: u64) -> io::Result<()> {
+        let end = self.line.saturating_add(count);
+        while self.line < end && self.input.skip_until(b'\n')? > 0 {
+            self.line += 1;
+        }
+        Ok(())
     }
 
     /// Appends the next record to `out`, ended by one newline; the line that it begins on, or `None` at the end.

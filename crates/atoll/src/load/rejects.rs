@@ -11,6 +11,7 @@ use std::sync::OnceLock;
 use parking_lot::Mutex;
 
 use super::pipeline::Reject;
+use super::values;
 
 /// Collects rejected rows of one file.
 pub struct RejectFile {
@@ -49,22 +50,21 @@ impl RejectFile {
         Ok(writer)
     }
 
-    /// Adds a row.
+    /// Adds a row. Its reason ends with a hint if a flag would load it.
     pub fn write(&self, reject: &Reject<'_>) -> io::Result<()> {
         let mut writer = self.writer.lock();
         let writer = match &mut *writer {
             Some(writer) => writer,
             none => none.insert(self.create()?),
         };
-        self.first.get_or_init(|| format!("{}: {}", reject.line, reject.reason));
+        let reason = match values::hint(reject.reason) {
+            Some(hint) => format!("{}; {hint}", reject.reason),
+            None => reject.reason.to_owned(),
+        };
+        self.first.get_or_init(|| format!("{}: {reason}", reject.line));
         let row = reject.row.strip_suffix(b"\n").unwrap_or(reject.row);
         writer
-            .write_record([
-                reject.line.to_string().as_bytes(),
-                reject.sqlstate.as_bytes(),
-                reject.reason.as_bytes(),
-                row,
-            ])
+            .write_record([reject.line.to_string().as_bytes(), reject.sqlstate.as_bytes(), reason.as_bytes(), row])
             .map_err(io::Error::other)
     }
 

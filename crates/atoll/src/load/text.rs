@@ -1,6 +1,7 @@
 //! Opens files as people save them: what comes out is UTF-8, whose lines end with a line feed, or a carriage return and one.
 //!
-//! Invariant: what a file is gets decided by its first [`HEAD`] bytes, never by its name; a plain UTF-8 file passes as it is.
+//! Invariant: what a file is gets decided by its first [`HEAD`] bytes and `--encoding`, never by its name. A plain
+//! UTF-8 file passes as it is.
 
 use std::fs::File;
 use std::io::{self, BufReader, Cursor, Read};
@@ -8,9 +9,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use encoding_rs::{Encoding, UTF_8};
 use flate2::read::MultiGzDecoder;
 
-use super::utf16::{Order, Utf16};
+use super::encoding::{Transcoder, detect};
 
 /// Bytes by which a file is judged.
 const HEAD: usize = 64 << 10;
@@ -30,7 +32,8 @@ pub struct Text {
 }
 
 /// Opens a file, or standard input for `-`. `count` follows the bytes of the file.
-pub fn open(path: &Path, count: Arc<AtomicU64>) -> io::Result<Text> {
+/// `encoding` applies unless the file's first bytes show its encoding.
+pub fn open(path: &Path, encoding: Option<&'static Encoding>, count: Arc<AtomicU64>) -> io::Result<Text> {
     let file: Input = if path.as_os_str() == "-" { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
     let (head, file) = peek(Counted { inner: file, count })?;
     if head.starts_with(b"PK\x03\x04") {
@@ -38,15 +41,16 @@ pub fn open(path: &Path, count: Arc<AtomicU64>) -> io::Result<Text> {
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     }
     let gzip = head.starts_with(&[0x1f, 0x8b]);
-    read(if gzip { Box::new(MultiGzDecoder::new(BufReader::with_capacity(BUFFER, file))) } else { file })
+    read(if gzip { Box::new(MultiGzDecoder::new(BufReader::with_capacity(BUFFER, file))) } else { file }, encoding)
 }
 
 /// Text of any form that [`open`] takes.
-fn read(bytes: Input) -> io::Result<Text> {
+fn read(bytes: Input, encoding: Option<&'static Encoding>) -> io::Result<Text> {
     let (head, bytes) = peek(bytes)?;
-    let text: Input = match Order::of(&head) {
-        Some(order) => Box::new(Utf16::new(bytes, order)),
-        None => bytes,
+    // UTF-8 needs no decoder: a malformed sequence rejects only its row.
+    let text: Input = match detect(&head).or(encoding) {
+        Some(encoding) if encoding != UTF_8 => Box::new(Transcoder::new(bytes, encoding)),
+        _ => bytes,
     };
     let (mut head, mut text) = peek(text)?;
     if head.starts_with("\u{feff}".as_bytes()) {
@@ -127,7 +131,7 @@ mod tests {
     use super::*;
 
     fn text(bytes: &[u8]) -> String {
-        let mut text = read(Box::new(Cursor::new(bytes.to_vec()))).expect("it can be read");
+        let mut text = read(Box::new(Cursor::new(bytes.to_vec())), None).expect("it can be read");
         let mut all = String::new();
         text.input.read_to_string(&mut all).expect("UTF-8");
         assert!(all.as_bytes().starts_with(&text.head), "the head is the beginning: {all:?}");
@@ -147,6 +151,15 @@ mod tests {
         assert!(text(clean.as_bytes()) == clean);
         assert!(text(format!("\u{feff}{clean}").as_bytes()) == clean);
         assert!(text(clean.replace('\n', "\r").as_bytes()) == clean);
+    }
+
+    #[test]
+    fn a_byte_order_mark_overrides_the_flag() {
+        for bytes in [&b"Zo\xeb"[..], b"\xef\xbb\xbfZo\xc3\xab", b"\xff\xfeZ\0o\0\xeb\0"] {
+            let text =
+                read(Box::new(Cursor::new(bytes.to_vec())), Some(encoding_rs::WINDOWS_1252)).expect("valid text");
+            assert_eq!(text.head, "Zoë".as_bytes());
+        }
     }
 
     #[test]

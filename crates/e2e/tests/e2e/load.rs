@@ -91,7 +91,7 @@ fn what_cannot_be_read_is_named() {
     for (name, bytes, flags, cause) in [
         ("delimiter.csv", &b"id/name\n1/a\n"[..], &[][..], "--delimiter"),
         ("unnamed.csv", b"1;a;2\n", &["--no-header"], "--delimiter ';'"),
-        ("latin.csv", b"id,name\n1,Zo\xeb\n", &[], "UTF8"),
+        ("latin.csv", b"id,name\n1,Zo\xeb\n", &[], "--encoding"),
         ("book.csv", b"PK\x03\x04\x14\0", &[], "Excel"),
         ("cut.json", b"[{\"id\": 1}, {\"id\": 2", &[], "cut off"),
         ("nan.csv", b"id,v\n1,NaN\n", &[], "NaN"),
@@ -104,6 +104,92 @@ fn what_cannot_be_read_is_named() {
     }
     // What is before the cut is in the table, and the message says so.
     assert_eq!(one(&server, "SELECT string_agg(id::text, ' ') FROM people"), "1");
+}
+
+/// The rows of `people`, as the clean file gives them.
+const PEOPLE: &str = "1/Zoë/1234.5 2/€/-";
+
+fn people(server: &Atoll) -> String {
+    one(server, "SELECT string_agg(concat_ws('/', id, name, coalesce(v::text, '-')), ' ' ORDER BY id) FROM people")
+}
+
+/// Empties `people` and loads `content` into it. Returns whether the load succeeded, and its output.
+fn reload(server: &Atoll, format: &str, content: &[u8], flags: &str) -> (bool, String) {
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join(format!("people.{format}"));
+    std::fs::write(&file, content).expect("a file");
+    one(server, "DELETE FROM people");
+    let output = load(server).arg("people").arg(&file).args(flags.split_whitespace()).output().expect("it runs");
+    (output.status.success(), text(&output))
+}
+
+#[test]
+fn the_error_names_the_flag_that_loads_the_file() {
+    let server = Atoll::start();
+    one(&server, "CREATE TABLE people (id int PRIMARY KEY, name text, v numeric)");
+    let cases: [(&str, &[u8], &str); 12] = [
+        ("csv", b"id,name,v\r\n1,Zo\xeb,1234.5\r\n2,\x80,\r\n", "--encoding windows-1252"),
+        (
+            "json",
+            b"{\"id\":1,\"name\":\"Zo\xeb\",\"v\":1234.5}\n{\"id\":2,\"name\":\"\x80\"}",
+            "--encoding windows-1252",
+        ),
+        ("csv", "id;name;v\n1;Zoë;1234,5\n2;€;\n".as_bytes(), "--decimal comma"),
+        ("csv", "id;name;v\n1;Zoë;1.234,5\n2;€;\n".as_bytes(), "--thousands point"),
+        ("csv", "id,name,v\n1,Zoë,\"1,234.5\"\n2,€,\n".as_bytes(), "--thousands comma"),
+        ("json", r#"[{"id":1,"name":"Zoë","v":"1234,5"},{"id":2,"name":"€"}]"#.as_bytes(), "--decimal comma"),
+        ("csv", "id,name,v\n1.000,Zoë,1234.5\n2.000,€,\n".as_bytes(), "--decimal point"),
+        ("csv", "id, name, v\n1, \"Zoë\", 1234.5\n2, €, \n".as_bytes(), "--trim"),
+        ("csv", ",id,name,note,v\n0,1,Zoë,\"a,b\",1234.5\n1,2,€,,\n".as_bytes(), "--ignore-extra"),
+        ("json", r#"[{"id":1,"name":"Zoë","v":1234.5,"x":{}},{"id":2,"name":"€"}]"#.as_bytes(), "--ignore-extra"),
+        ("csv", "Report,,\n,,\nid,name,v\n1,Zoë,1234.5\n2,€,\n".as_bytes(), "--skip-lines 2"),
+        ("csv", "id,name,v\n1,Zoë,1234.5\n2,€,\"n/a\"\n".as_bytes(), "--null 'n/a'"),
+    ];
+    for (format, content, flags) in cases {
+        let (succeeded, output) = reload(&server, format, content, "");
+        assert!(!succeeded && output.contains(flags), "{flags}: {output}");
+        let (succeeded, output) = reload(&server, format, content, &flags.replace('\'', ""));
+        assert!(succeeded, "{flags}: {output}");
+        assert_eq!(people(&server), PEOPLE, "{flags}");
+    }
+}
+
+#[test]
+fn unambiguous_values_need_no_flag() {
+    let server = Atoll::start();
+    one(&server, "CREATE TABLE people (id int PRIMARY KEY, name text, v numeric)");
+    for (format, content) in [
+        ("csv", "id,name,v\n1.0,Zoë,1234.5\n2.00,€,\n"),
+        ("csv", "\"id\",\"name\",\"v\"\n\"1\",\"Zoë\",\"1234.5\"\n\"2\",\"€\",\"\"\n"),
+        ("json", "{\"ID\":1.0,\"Name\":\"Zoë\",\"v\":1234.5}\n{\"id\":2e0,\"name\":\"€\",\"v\":\"\"}\n"),
+    ] {
+        let (succeeded, output) = reload(&server, format, content.as_bytes(), "");
+        assert!(succeeded, "{content}: {output}");
+        assert_eq!(people(&server), PEOPLE, "{content}");
+    }
+    // Blanks in text may be data, so they are kept.
+    let (succeeded, output) = reload(&server, "csv", b"id, name, v\n1, a, 2.5\n", "");
+    assert!(succeeded && output.contains("--trim"), "{output}");
+    assert_eq!(people(&server), "1/ a/2.5");
+}
+
+#[test]
+fn the_reject_file_has_the_rows_before_conversion() {
+    let server = Atoll::start();
+    one(&server, "CREATE TABLE people (id int PRIMARY KEY, name text, v numeric CHECK (v > 0))");
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join("people.csv");
+    std::fs::write(&file, "id;name;v\n1;a;-1\n2;b;2,5\n3;c;-3,5\n4;d;1.234\n5,5;e;5\n").expect("a file");
+    let flags = ["--decimal", ",", "--max-errors", "4", "people"];
+    let output = load(&server).args(flags).arg(&file).output().expect("it runs");
+    assert!(output.status.success(), "{}", text(&output));
+    assert_eq!(people(&server), "2/b/2.5");
+    let rejects = std::fs::read_to_string(directory.path().join("people.csv.rej")).expect("the reject file");
+    for (start, row) in
+        [("2,23514,", "1;a;-1"), ("4,23514,", "3;c;-3,5"), ("5,22P02,", "4;d;1.234"), ("6,22P02,", "5,5;e;5")]
+    {
+        assert!(rejects.lines().any(|line| line.starts_with(start) && line.contains(row)), "{row}: {rejects}");
+    }
 }
 
 /// Atoll's numeric has no NaN and no infinities: such a row is one of the bad ones.

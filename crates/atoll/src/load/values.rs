@@ -1,0 +1,173 @@
+//! Rules for single values that CSV and JSON share, and the hints for values that are rejected.
+//!
+//! Invariant: without a flag, a value is changed only if the server would reject it.
+
+use super::encoding;
+use super::numbers::{self, NumberFormat, Reading};
+
+/// Common placeholders for a missing value. None is a valid number, boolean, date, time, UUID, address or array.
+const PLACEHOLDERS: [&str; 11] = ["", "-", "?", ".", "\\N", "NA", "N/A", "#N/A", "NULL", "None", "nil"];
+
+/// The start of the server's message for a malformed value. The type and the quoted value follow.
+const INVALID_SYNTAX: &str = "invalid input syntax for type ";
+
+/// The server's message for a row with too many fields.
+pub const EXTRA_DATA: &str = "extra data after last expected column";
+
+/// A row that the reader rejects without sending it.
+#[derive(Debug, PartialEq, Eq)]
+pub struct BadRow {
+    /// The SQLSTATE for the reject file.
+    pub sqlstate: &'static str,
+    /// The message.
+    pub reason: String,
+}
+
+impl BadRow {
+    /// A row whose structure is wrong.
+    pub fn malformed(reason: impl Into<String>) -> Self {
+        Self { sqlstate: "22P04", reason: reason.into() }
+    }
+}
+
+/// Column types, grouped by the rules that apply to their values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// `smallint`, `integer` and `bigint`.
+    Integer,
+    /// `numeric` and the floating-point types.
+    Decimal,
+    /// `json` and `jsonb`.
+    Json,
+    /// Other types that accept none of the placeholders.
+    Typed,
+    /// Text, and every type that is not known here.
+    Text,
+}
+
+impl Kind {
+    /// Classifies a type by its name in `information_schema`.
+    pub fn of(data_type: &str) -> Self {
+        match data_type {
+            "smallint" | "integer" | "bigint" => Self::Integer,
+            "numeric" | "real" | "double precision" => Self::Decimal,
+            "json" | "jsonb" => Self::Json,
+            "boolean" | "date" | "interval" | "uuid" | "inet" | "ARRAY" => Self::Typed,
+            _ if data_type.starts_with("time") => Self::Typed,
+            _ => Self::Text,
+        }
+    }
+}
+
+/// What to send instead of a value.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Replacement {
+    /// NULL.
+    Null,
+    /// A number in SQL's format.
+    Number(String),
+}
+
+/// The flags that affect values.
+#[derive(Clone, Debug, Default)]
+pub struct ValueRules {
+    /// `--decimal` and `--thousands`.
+    pub numbers: NumberFormat,
+    /// `--null`.
+    pub null: String,
+    /// `--trim`.
+    pub trim: bool,
+}
+
+impl ValueRules {
+    /// Examines a value without its quotes. Returns `None` if it is sent unchanged.
+    pub fn replacement(&self, kind: Kind, data_type: &str, text: &str) -> Result<Option<Replacement>, BadRow> {
+        let text = if self.trim { text.trim_ascii() } else { text };
+        match kind {
+            Kind::Text => Ok(None),
+            // `null` is valid JSON.
+            Kind::Json if text == "null" => Ok(None),
+            // Some programs quote every field. A quoted marker such as "-999" is a valid value and stays one.
+            _ if text == self.null && is_placeholder(text) => Ok(Some(Replacement::Null)),
+            Kind::Json | Kind::Typed => Ok(None),
+            Kind::Integer | Kind::Decimal => match self.numbers.read(text, kind == Kind::Integer) {
+                Reading::Unchanged => Ok(None),
+                Reading::Converted(number) => Ok(Some(Replacement::Number(number))),
+                Reading::Invalid => {
+                    Err(BadRow { sqlstate: "22P02", reason: format!("{INVALID_SYNTAX}{data_type}: \"{text}\"") })
+                }
+            },
+        }
+    }
+}
+
+fn is_placeholder(text: &str) -> bool {
+    PLACEHOLDERS.iter().any(|placeholder| placeholder.eq_ignore_ascii_case(text))
+}
+
+/// Returns the flag that would load a row that was rejected with this message.
+///
+/// Working from the message keeps this analysis off the path of good rows.
+pub fn hint(reason: &str) -> Option<String> {
+    if reason.starts_with("invalid byte sequence") && !reason.ends_with("0x00") {
+        return Some(encoding::HINT.into());
+    }
+    if reason == EXTRA_DATA {
+        let hint = "quote values that contain the delimiter, or skip extra fields with --columns and --ignore-extra";
+        return Some(hint.into());
+    }
+    let (data_type, rest) = reason.strip_prefix(INVALID_SYNTAX)?.split_once(": \"")?;
+    let (text, _) = rest.rsplit_once('"')?;
+    let value = text.trim_ascii();
+    let trim = (value != text).then(|| "use --trim to remove the blanks around values".to_owned());
+    if is_placeholder(value) {
+        return trim.or_else(|| Some(format!("use --null '{value}' if it means NULL")));
+    }
+    match Kind::of(data_type) {
+        Kind::Integer => numbers::hint(value, true),
+        Kind::Decimal => numbers::hint(value, false),
+        // Dates and booleans may have blanks around them.
+        _ => trim.filter(|_| matches!(data_type, "uuid" | "inet")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quoted_marker_is_null_only_if_it_is_no_value() {
+        for (data_type, null, is_null) in [
+            ("integer", "", true),
+            ("date", "n/a", true),
+            ("jsonb", "", true),
+            ("text", "", false),
+            ("bytea", "", false),
+            ("jsonb", "null", false),
+            ("integer", "-999", false),
+            ("real", "NaN", false),
+        ] {
+            let rules = ValueRules { null: null.into(), ..ValueRules::default() };
+            let replacement = rules.replacement(Kind::of(data_type), data_type, null);
+            assert_eq!(replacement, Ok(is_null.then_some(Replacement::Null)), "{data_type} {null:?}");
+        }
+    }
+
+    #[test]
+    fn hints_name_the_flag() {
+        for (reason, flag) in [
+            ("invalid byte sequence for encoding \"UTF8\": 0xeb", "--encoding"),
+            ("invalid input syntax for type integer: \" \"", "--trim"),
+            ("invalid input syntax for type date: \"n/a\"", "--null 'n/a'"),
+            ("invalid input syntax for type double precision: \" 1,5\"", "--decimal comma"),
+            (EXTRA_DATA, "--ignore-extra"),
+        ] {
+            assert!(hint(reason).is_some_and(|hint| hint.contains(flag)), "{reason}");
+        }
+        for reason in
+            ["invalid byte sequence for encoding \"UTF8\": 0x00", "invalid input syntax for type integer: \"x\""]
+        {
+            assert_eq!(hint(reason), None, "{reason}");
+        }
+    }
+}
