@@ -38,17 +38,19 @@ trap 'exit 129' HUP
 trap 'exit 130' INT
 trap 'exit 143' TERM
 
-# The program: $ATOLL, or the one built here, or the one in PATH.
+# Prints the path of the program: $ATOLL, else the newer of Cargo's two builds, else the one in PATH.
 find_atoll() {
-    local built
-    built=$(dirname "${BASH_SOURCE[0]}")/../target/release/atoll
+    local target=${CARGO_TARGET_DIR:-$(dirname "${BASH_SOURCE[0]}")/../target} found='' built
     if [[ -n ${ATOLL:-} ]]; then
-        realpath "$(command -v "$ATOLL" || die "ATOLL=$ATOLL is not a program")"
-    elif [[ -x $built ]]; then
-        realpath "$built"
+        found=$(type -P "$ATOLL") || die "ATOLL=$ATOLL is not a program"
     else
-        command -v atoll || die "atoll is not built: run \`cargo build --release\`, put it into PATH, or set ATOLL to where it is"
+        for built in "$target"/{release,debug}/atoll; do
+            if [[ -x $built && (-z $found || $built -nt $found) ]]; then found=$built; fi
+        done
+        [[ -n $found ]] || found=$(type -P atoll) ||
+            die "atoll was not found: run \`cargo build\`, add it to PATH, or set ATOLL to its path"
     fi
+    realpath "$found"
 }
 
 # is_taken PORT: whether somebody listens there.

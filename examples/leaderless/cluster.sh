@@ -10,7 +10,8 @@ $about
   $(basename "$0") --once   ends at once when it has shown its part
 
 Node 1 has HTTP at port \$HTTP_PORT (8000) of 127.0.0.1; all other ports are any free ones.
-Needs Linux, python3, curl and atoll: \$ATOLL, target/release/atoll, or in PATH.
+Needs Linux, python3 and curl.
+Runs \$ATOLL, else the newer of target/debug/atoll and target/release/atoll, else atoll in PATH.
 END
 }
 

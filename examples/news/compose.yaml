@@ -8,7 +8,7 @@ services:
       POSTGRES_USER: ddbs
       POSTGRES_PASSWORD: ddbs
       POSTGRES_DB: ddbs1
-    ports: ["127.0.0.1:5441:5432"]
+    ports: ["127.0.0.1:5451:5432"]
     healthcheck:
       test: pg_isready --host=127.0.0.1 --username=ddbs
       interval: 1s
@@ -19,4 +19,4 @@ services:
     environment:
       <<: *environment
       POSTGRES_DB: ddbs2
-    ports: ["127.0.0.1:5442:5432"]
+    ports: ["127.0.0.1:5452:5432"]

@@ -366,3 +366,38 @@ fn the_news_platform_is_an_application() -> TestResult {
     assert_eq!((status, &ranks[0]["title"], &ranks[0]["read_num"]), (200, &json!("Measuring tides"), &json!(2)));
     Ok(())
 }
+
+#[test]
+fn the_news_platform_loads_its_generated_data() -> TestResult {
+    let application = Application::of("news", &["8084", "5441"])?;
+    for directory in ["data", "again"] {
+        let mut generate = Command::new("python3");
+        generate.args(["generate.py", directory, "--scale", "0.001"]).current_dir(application.path());
+        let output = generate.output()?;
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
+    for file in ["users.csv", "articles.csv", "reads.csv", "media/image_a0.png"] {
+        let read = |directory: &str| fs::read(application.path().join(directory).join(file));
+        assert!(read("data")? == read("again")?, "{file} differs between two runs");
+    }
+
+    let started = application.ok(&["up"]);
+    let url = started.split_whitespace().find(|word| word.starts_with("postgres://")).ok_or("no SQL address")?;
+    let http_url = format!("http://127.0.0.1:{}", application.http);
+    application.ok(&["load", "--dir", "data", "--url", url]);
+    application.ok(&["load", "media", "--blobs", "data/media", "--url", url, "--http-url", &http_url]);
+    let joined = "SELECT count(*) FROM reads JOIN users USING (uid) JOIN articles USING (aid)";
+    assert_eq!(application.sql(joined).trim(), "1000");
+    // A text and an image for each of the ten articles, and one video.
+    let named = "SELECT count(*) FROM articles a, media m WHERE m.name IN (a.text, a.image, a.video)";
+    assert_eq!(application.sql(named).trim(), "21");
+
+    application.sql("REFRESH MATERIALIZED VIEW popular_rank");
+    let (status, ranks) = application.json("GET", "/api/popular/monthly", &Value::Null)?;
+    assert_eq!((status, &ranks[0]["aid"]), (200, &json!("a0")));
+    let text = fs::read_to_string(application.path().join("data/media/text_a0.txt"))?;
+    assert_eq!(application.ask("GET", "/api/media/text_a0.txt", "", "")?, (200, text));
+    // The keys that checks.http writes are still free.
+    application.ok(&["test"]);
+    Ok(())
+}

@@ -3,10 +3,13 @@
 
 use atoll_e2e::repository;
 use atoll_e2e::server::atoll_command;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 /// What a script may take; then it is ended, and ends its servers.
-const SECONDS: &str = "60";
+const SECONDS: &str = "180";
 
 /// The exit code, and all that was written.
 fn output(command: &mut Command) -> (Option<i32>, String) {
@@ -59,32 +62,72 @@ fn news_on_two_postgresql_servers() {
 }
 
 #[test]
-fn three_mariadb_servers_hold_the_same() {
+fn three_nodes_elect_by_bully_and_keep_three_mariadb_servers_equal() {
     let text = run("middleware", &[]);
-    let same = "node1, node2 and node3 have the same rows";
+    let same = "db1, db2 and db3 have the same rows";
     assert_lines(
         &text,
         &[
+            "Node 3 is the coordinator.",
             "Every write goes to all three",
             same,
             "A read asks one of them",
             "SQLSTATE:  23514",
             same,
-            "node2 is killed",
-            "site \"node2\" is unavailable",
+            "Node 3 is killed",
+            "Node 2 is the coordinator.",
+            "INSERT 0 1",
+            same,
+            "Node 3 is back",
+            "Node 3 is the coordinator.",
+            "| book ",
+            "db2 is killed",
+            "site \"db2\" is unavailable",
             "SQLSTATE:  08006",
-            "node2 is back",
+            "db2 is back",
             "INSERT 0 1",
             same,
             "preparing",
             "XA RECOVER",
-            "site \"node3\" was lost before the decision; rolled back",
+            "site \"db3\" was lost before the decision; rolled back",
             "(0 rows)",
             same,
             "atoll.transactions_log",
             "rolled back",
         ],
     );
+}
+
+#[test]
+fn scripts_prefer_the_variable_then_the_newer_build_then_the_path() -> std::io::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let root = directory.path().canonicalize()?;
+    let install = |folder: &str, modified: u64| -> std::io::Result<String> {
+        fs::create_dir_all(root.join(folder))?;
+        let program = root.join(folder).join("atoll");
+        let file = fs::File::create(&program)?;
+        file.set_permissions(fs::Permissions::from_mode(0o755))?;
+        file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(modified))?;
+        Ok(program.display().to_string())
+    };
+    let path = format!("{}:{}", root.join("bin").display(), std::env::var("PATH").unwrap_or_default());
+    let find = |variable: &str| {
+        let mut command = Command::new("bash");
+        command.args(["-euc", ". examples/servers.sh; find_atoll"]).current_dir(repository());
+        command.env("ATOLL", variable).env("CARGO_TARGET_DIR", &root).env("PATH", &path);
+        let (status, text) = output(&mut command);
+        assert_eq!(status, Some(0), "{text}");
+        text.trim().to_owned()
+    };
+
+    let in_path = install("bin", 9000)?;
+    assert_eq!(find(""), in_path);
+    for (profile, modified) in [("debug", 1000), ("release", 2000), ("debug", 3000)] {
+        let newest = install(profile, modified)?;
+        assert_eq!(find(""), newest);
+    }
+    assert_eq!(find(&in_path), in_path);
+    Ok(())
 }
 
 #[test]
