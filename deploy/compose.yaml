@@ -53,7 +53,7 @@ services:
           [ -s $$file ] || head -c 24 /dev/urandom | basenc --base64url > $$file
         done
         for n in 1 2 3; do
-          atoll cert --dir authority --days 3650 $$n node$$n > /dev/null
+          atoll cert --dir authority --days 3650 $$n node$$n
           install -m 444 authority/ca.pem node$$n/ca.pem
           install -m 444 authority/node-$$n.pem node$$n/node.pem
           install -m 444 authority/node-$$n-key.pem node$$n/node-key.pem

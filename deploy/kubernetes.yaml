@@ -103,7 +103,7 @@ spec:
           resources:
             requests: {cpu: 500m, memory: 2Gi}
             limits: {memory: 2Gi}
-          # A new node serves HTTP only after it has joined the cluster, so it gets an hour.
+          # A new node listens beyond loopback only after it has joined the cluster, so it gets an hour.
           startupProbe:
             httpGet: {path: /health, port: http}
             periodSeconds: 5

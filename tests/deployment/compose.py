@@ -55,17 +55,16 @@ class Compose:
                     case condition:
                         assert condition == "service_started", condition
             if name in self.containers:
-                self.remove(name)
+                self.down(name)
             self.containers[name] = self._start(name, image)
 
-    def remove(self, name: str) -> None:
-        """Stops and removes a service's container. Its volumes stay."""
-        self.containers.pop(name).remove()
-
-    def down(self) -> None:
-        """Removes all containers."""
-        for name in reversed(list(self.containers)):
-            self.remove(name)
+    def down(self, *names: str) -> None:
+        """Stops and removes the containers of these services, or of all. Their volumes stay."""
+        containers = [self.containers.pop(name) for name in names or list(self.containers)]
+        for container in containers:
+            container.terminate()
+        for container in containers:
+            container.remove()
 
     def _start(self, name: str, image: Image) -> Container:
         service = self.services[name]

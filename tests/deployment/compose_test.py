@@ -19,7 +19,7 @@ def up(compose):
     compose.up()
     compose.containers["metrics-role"].wait_until_completed()
     for node in NODES:
-        alive = "SELECT count(*) FROM atoll.nodes WHERE state = 'alive'"
+        alive = "SELECT count(*) FROM atoll.nodes WHERE state = 'alive' AND node IN (SELECT node FROM atoll.sites)"
         wait_for(f"the nodes that {node} sees", lambda: sql(compose, node, alive), "3")
 
 
@@ -68,7 +68,7 @@ with enter() as sandbox:
     check_rows(compose)
 
     print("Node 1 returns with another address and an empty volume, and init runs again")
-    compose.remove("node1")
+    compose.down("node1")
     shutil.rmtree(compose.volume("node1-data"))
     up(compose)
     check_rows(compose)

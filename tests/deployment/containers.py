@@ -51,7 +51,9 @@ def atoll_image() -> Image:
             case "CMD":
                 image.command = json.loads(value)
             case "ENV":
-                image.environment.update(pair.split("=", 1) for pair in shlex.split(value))
+                for pair in shlex.split(value):
+                    name, _, setting = pair.partition("=")
+                    image.environment[name] = setting
             case "HEALTHCHECK":
                 image.health_check = json.loads(value.split("CMD ", 1)[1])
             case "WORKDIR":
@@ -108,8 +110,11 @@ class Container:
         status = self._process.wait(TIMEOUT_SECONDS)
         assert status == 0, f"{self.host.name} exited with {status}"
 
-    def remove(self) -> None:
-        """Stops the process with SIGTERM and gives up its IP address."""
+    def terminate(self) -> None:
+        """Sends SIGTERM to the process, unless it has exited."""
         self._process.terminate()
+
+    def remove(self) -> None:
+        """Waits until the process exits, and gives up its IP address."""
         self._process.wait(TIMEOUT_SECONDS)
         self.host.disconnect()

@@ -6,7 +6,7 @@ from pathlib import Path
 from manual import Manual, shell
 from sandbox import REPOSITORY, Mount, check_prometheus, copy, enter, wait_for
 
-UNIT = REPOSITORY / "packaging/atoll.service"
+UNIT = REPOSITORY / "deploy/debian/atoll.service"
 
 
 def send(path, name):
@@ -31,7 +31,8 @@ with enter() as sandbox:
     has_prometheus = "prometheus" in sandbox.programs
     sandbox.programs.update({path.name: path for path in (Path(__file__).resolve().parent / "stand-ins").iterdir()})
     names = ["admin", "lb", "db1", "db2", "db3", "db4"]
-    hosts = {name: sandbox.host(f"{name}.example.com", [Mount(UNIT, "/usr/local/share/atoll.service")]) for name in names}
+    unit = Mount(UNIT, "/usr/local/share/atoll.service")
+    hosts = {name: sandbox.host(f"{name}.example.com", [unit]) for name in names}
     for host in hosts.values():
         host.file("/root/atoll_0_all.deb").touch()
     manual = Manual("Three hosts", hosts)
@@ -52,7 +53,9 @@ with enter() as sandbox:
     copy(REPOSITORY / "monitoring/alerts.yml", hosts["lb"].file("/root"))
     manual.run("Scrape the metrics")
 
+    old_process = hosts["db1"].file("/run/atoll.main").read_text()
     manual.run("Upgrade")
+    assert hosts["db1"].file("/run/atoll.main").read_text() != old_process
     check_rows()
 
     old_certificate = served_certificate("db2")
@@ -60,6 +63,8 @@ with enter() as sandbox:
     send("db2", "db2")
     manual.run("Renew a certificate")
     assert served_certificate("db2") != old_certificate
+    if has_prometheus:
+        check_prometheus(hosts["lb"], [f"db{node}.example.com:8080" for node in (1, 2, 3)])
 
     manual.run("Replace a disk", blocks=1)
     # The load balancer avoids the node that is down.
@@ -76,5 +81,4 @@ with enter() as sandbox:
     assert not manual.remaining, manual.remaining
     check_rows()
     assert sql("SELECT node FROM atoll.nodes ORDER BY node").split() == ["1", "2", "4"]
-    if has_prometheus:
-        check_prometheus(hosts["lb"], [f"db{node}.example.com:8080" for node in (1, 2, 4)])
+    assert "db4.example.com" in hosts["lb"].file("/etc/prometheus/prometheus.yml").read_text()

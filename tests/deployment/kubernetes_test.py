@@ -1,4 +1,4 @@
-"""The containers of deploy/kubernetes.yaml form a cluster with the Secret that the manual creates, and pass their probes."""
+"""The containers of deploy/kubernetes.yaml form a cluster with the manual's Secret, and pass their probes."""
 
 import re
 from dataclasses import replace

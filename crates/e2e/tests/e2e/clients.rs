@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 /// Where the clients are installed.
-fn environment() -> PathBuf {
+pub(crate) fn environment() -> PathBuf {
     if let Some(directory) = std::env::var_os("ATOLL_TEST_ENV") {
         return directory.into();
     }

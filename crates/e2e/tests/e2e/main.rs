@@ -14,6 +14,7 @@ mod cuts;
 mod damage;
 mod data_directory;
 mod demo;
+mod deployment;
 mod differential;
 mod documents;
 mod driver;

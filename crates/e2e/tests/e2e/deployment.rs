@@ -1,0 +1,40 @@
+//! The shipped deployments work: `deploy/compose.yaml`, `deploy/kubernetes.yaml` and `docs/deployment.md`.
+//!
+//! The scripts in `tests/deployment` run their commands as processes in Linux namespaces, without a container engine.
+//! If this user may not create namespaces, a script prints `SKIPPED` and succeeds.
+
+use crate::clients::environment;
+use atoll_e2e::repository;
+use atoll_e2e::server::atoll_command;
+use std::io;
+use std::process::Command;
+
+fn run(script: &str) -> io::Result<()> {
+    let (atoll, directory) = (atoll_command()?, tempfile::tempdir()?);
+    let python = environment().join("venv/bin/python");
+    let output = Command::new(&python)
+        .arg("-B")
+        .arg(repository().join("tests/deployment").join(script))
+        .arg(atoll.get_program())
+        .arg(directory.path())
+        .output()
+        .map_err(|error| io::Error::other(format!("{}: {error}; scripts/test installs it", python.display())))?;
+    println!("{}", String::from_utf8_lossy(&output.stdout));
+    assert!(output.status.success(), "{script}: {}\n{}", output.status, String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}
+
+#[test]
+fn compose_keeps_one_cluster_over_new_addresses_and_a_lost_volume() -> io::Result<()> {
+    run("compose_test.py")
+}
+
+#[test]
+fn kubernetes_containers_form_a_cluster() -> io::Result<()> {
+    run("kubernetes_test.py")
+}
+
+#[test]
+fn commands_for_three_hosts_work() -> io::Result<()> {
+    run("hosts_test.py")
+}
