@@ -24,6 +24,7 @@ mod serve;
 mod serve_args;
 mod sql;
 mod status;
+mod systemd;
 mod term;
 mod txn;
 mod units;

@@ -14,7 +14,7 @@ use crate::config::ServeConfig;
 use crate::serve_args::{ServeArgs, unknown_variables};
 use crate::units::Addresses;
 use crate::wiring::{self, RunningServer};
-use crate::{logging, term};
+use crate::{logging, systemd, term};
 
 /// Signals that come so close together are one request: a shell tells all processes that it has started together, and one of these may pass it on.
 const ECHO: Duration = Duration::from_secs(1);
@@ -78,6 +78,7 @@ async fn serve(config: &ServeConfig) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    systemd::starting();
     let server = tokio::select! {
         started = wiring::start(config) => match started {
             Ok(server) => server,
@@ -98,7 +99,13 @@ async fn serve(config: &ServeConfig) -> ExitCode {
         version = env!("CARGO_PKG_VERSION"),
         "ready"
     );
-    let name = signals.next().await;
+    let name = tokio::select! {
+        // Readiness is reported first, even if a signal is already pending.
+        biased;
+        never = systemd::serving(server.sql_addr(), server.availability()) => match never {},
+        name = signals.next() => name,
+    };
+    systemd::stopping(config.shutdown_grace.0);
     tracing::info!(signal = name, grace = %config.shutdown_grace, "stopping");
     if stop(server, config, signals.again()).await {
         tracing::info!("stopped");

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use atoll_adapters::services::Clients;
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::transport::grpc::PeerTls;
-use atoll_front::{FrontConfig, FrontHandle, Limits, Process, TableMetrics, Tls};
+use atoll_front::{Availability, FrontConfig, FrontHandle, Limits, Process, TableMetrics, Tls};
 use atoll_model::{Catalog, Error, NodeId, Site as SiteDefinition, Table, Timestamp};
 use atoll_node::{Environment, Node, Replicator};
 use atoll_ports::cluster::Cluster;
@@ -17,6 +17,7 @@ use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::site::{ParticipantId, Site};
 use atoll_query::{EngineOptions, SqlEngine, Workspace, WorkspaceOptions};
 use atoll_storage::{Store, StoreOptions};
+use tokio::sync::watch;
 
 use crate::clock::Clock;
 use crate::config::ServeConfig;
@@ -86,12 +87,19 @@ impl RunningServer {
         self.front.http_addrs()
     }
 
+    /// Whether the server runs statements, or why it does not.
+    pub fn availability(&self) -> watch::Receiver<Availability> {
+        self.front.availability()
+    }
+
     /// Stops accepting connections, lets running statements end, and closes the storage.
     pub async fn shutdown(self) {
         if let Runs::Member(member) = &self.runs {
             member.resign().await;
         }
         self.front.shutdown().await;
+        // The handle keeps the SQL engine alive, which must not outlive the node.
+        drop(self.front);
         match self.runs {
             Runs::Alone(node) => {
                 if let Err(error) = node.close().await {

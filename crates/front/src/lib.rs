@@ -44,9 +44,15 @@ pub struct FrontHandle {
     http_addrs: Vec<SocketAddr>,
     shutdown: CancellationToken,
     tasks: TaskTracker,
+    database: watch::Receiver<Availability>,
 }
 
 impl FrontHandle {
+    /// The database that the listeners serve, or why it is unavailable.
+    pub fn availability(&self) -> watch::Receiver<Availability> {
+        self.database.clone()
+    }
+
     /// Where the wire protocol was served first.
     pub fn sql_addr(&self) -> SocketAddr {
         self.sql_addr
@@ -94,7 +100,7 @@ pub async fn serve(
         None => scram::random().map_err(|e| Error::internal(e.to_string()))?,
     };
     let shutdown = CancellationToken::new();
-    let access = Access::new(database, config.limits.access_timeout, shutdown.clone());
+    let access = Access::new(database.clone(), config.limits.access_timeout, shutdown.clone());
     let sql_entrance = Entrance::open(config.sql_addr, "SQL", access.clone(), config.is_guarded)?;
     if config.http_addrs.is_empty() {
         return Err(Error::new(ErrorKind::InvalidParameterValue, "HTTP needs an address"));
@@ -124,5 +130,5 @@ pub async fn serve(
         tasks.spawn(http::serve(entrance, http.clone()));
     }
     tasks.close();
-    Ok(FrontHandle { sql_addr, http_addrs, shutdown, tasks })
+    Ok(FrontHandle { sql_addr, http_addrs, shutdown, tasks, database })
 }

@@ -58,6 +58,7 @@ pub(super) async fn ensure(folder: &Folder, config: ServeConfig) -> Result<(Clie
     let child = command
         .args(["serve", "--config"])
         .arg(folder.kept(CONFIG))
+        .env_remove(crate::systemd::NOTIFY_SOCKET)
         .current_dir(folder.path())
         .stdin(Stdio::null())
         .stdout(output)

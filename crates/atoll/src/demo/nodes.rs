@@ -76,6 +76,7 @@ impl Node {
         let (sql, http) =
             if id == 1 { (settled(config.sql_addr)?, settled(config.http_addr.first())?) } else { (free()?, free()?) };
         let mut command = Command::new(std::env::current_exe().map_err(failed)?);
+        command.env_remove(crate::systemd::NOTIFY_SOCKET);
         command.arg("serve").arg("--node-id").arg(id.to_string());
         command.arg("--data").arg(data(&config.data, id));
         command.arg("--cluster-addr").arg(cluster.to_string());

@@ -32,6 +32,7 @@ mod leaderless_example;
 mod load;
 mod memory_defaults;
 mod monitoring;
+mod packaging;
 mod parameters;
 mod privilege_boundaries;
 mod privileges;
