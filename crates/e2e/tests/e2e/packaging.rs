@@ -156,8 +156,8 @@ fn the_unit_starts_a_server_that_reports_readiness_and_stopping() -> TestResult 
     run(atoll_command()?.args(["sql", "-c", "SELECT 1", &url]))?;
     assert!(prefix.path().join("data").is_dir());
 
-    let deadline = Instant::now() + TIMEOUT;
-    while Client::connect(service.sql, "atoll", "atoll").is_ok() {
+    let (deadline, without_password) = (Instant::now() + TIMEOUT, url.replace(":s3cret", ""));
+    while run(atoll_command()?.env_remove("PGPASSWORD").args(["sql", "-c", "SELECT 1", &without_password])).is_ok() {
         assert!(Instant::now() < deadline, "the server does not ask for a password");
         std::thread::sleep(Duration::from_millis(20));
     }
