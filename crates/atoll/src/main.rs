@@ -24,6 +24,7 @@ mod serve;
 mod serve_args;
 mod sql;
 mod status;
+mod systemd;
 mod text_file;
 mod txn;
 mod units;

@@ -35,6 +35,7 @@ mod load;
 mod manual;
 mod memory_defaults;
 mod monitoring;
+mod packaging;
 mod parameters;
 mod privilege_boundaries;
 mod privileges;
