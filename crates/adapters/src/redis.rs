@@ -2,7 +2,7 @@
 //!
 //! Invariant: no query waits for it longer than [`PATIENCE`]. After a failure it is not asked until a task in the background has connected again.
 
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, Site};
 use atoll_ports::services::CacheServer;
 use parking_lot::Mutex;
@@ -88,7 +88,7 @@ impl Redis {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl CacheServer for Redis {
     async fn check(&self) -> Result<()> {
         self.connect().await.map_err(|error| {

@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use atoll_adapters::services::Clients;
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::transport::grpc::PeerTls;
 use atoll_front::{Availability, FrontConfig, FrontHandle, Limits, Process, TableMetrics, Tls};
+use atoll_macros::dyn_async;
 use atoll_model::{Catalog, Error, NodeId, Site as SiteDefinition, Table, Timestamp};
 use atoll_node::{Environment, Node, Replicator};
 use atoll_ports::cluster::Cluster;
@@ -170,7 +170,7 @@ struct Alone {
     clock: Clock,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Process for Alone {
     async fn status(&self) -> serde_json::Value {
         let catalog = self.node.catalog();

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 struct NoStatus;
 
-#[async_trait::async_trait]
+#[atoll_macros::dyn_async]
 impl Process for NoStatus {
     async fn status(&self) -> serde_json::Value {
         serde_json::Value::Null

@@ -12,7 +12,7 @@ use crate::coordinator::{History, Past};
 use crate::node::Node;
 use crate::start::Start;
 use crate::term::Resource;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{
     Catalog, ClusterId, Error, ErrorKind, Fragment, FragmentId, Result, Site as Definition, SiteEngine, SiteId, Table,
 };
@@ -193,7 +193,7 @@ impl Away {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Site for Away {
     fn id(&self) -> SiteId {
         self.0.as_ref().map_or(SiteId(0), |site| site.id)

@@ -19,7 +19,7 @@ use crate::start::Start;
 use crate::term::{Lead, Question, Term};
 use crate::transaction::{self, Txn};
 use arc_swap::ArcSwap;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::leaderless::Clock;
 use atoll_model::{
     Catalog, CatalogVersion, Error, ErrorKind, FragmentId, NodeId, RelationId, Result, Sequence, SiteId, Table,
@@ -318,7 +318,7 @@ impl Node {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Journal for Node {
     async fn open(&self) -> Result<Arc<dyn Branch>> {
         self.home_branch().await
@@ -337,7 +337,7 @@ impl fmt::Debug for Node {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Cluster for Node {
     fn catalog(&self) -> Arc<Catalog> {
         self.definitions.load().catalog.clone()

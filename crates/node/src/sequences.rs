@@ -46,7 +46,7 @@ pub(crate) struct Sequences {
 }
 
 /// Where positions are written: a fresh branch at the node's home for each write.
-#[async_trait::async_trait]
+#[atoll_macros::dyn_async]
 pub(crate) trait Journal: Send + Sync {
     async fn open(&self) -> Result<Arc<dyn Branch>>;
 }

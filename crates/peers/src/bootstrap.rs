@@ -9,7 +9,7 @@
 
 use crate::marks::Marks;
 use crate::wire;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
 use atoll_ports::transport::{Answerer, Service, Transport};
 use bytes::Bytes;
@@ -215,7 +215,7 @@ impl Bootstrap {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Answerer for Bootstrap {
     async fn answer(&self, _: NodeId, request: Bytes) -> Result<Bytes> {
         match wire::decode::<Request>(&request)? {

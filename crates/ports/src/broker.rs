@@ -3,7 +3,7 @@
 //! Invariant: a reader gives each committed record from its offsets on, once and in its partition's order, or fails. It skips nothing, and
 //! keeps no position at the broker: that belongs to whoever commits what was made of the records.
 
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::Result;
 use std::ops::Range;
 use std::time::Duration;
@@ -44,7 +44,7 @@ pub struct Fetched {
 }
 
 /// A broker. Each call may fail with `SiteUnavailable`, `InvalidPassword`, `InsufficientPrivilege`, and `UndefinedObject` for a topic that is gone.
-#[async_trait]
+#[dyn_async]
 pub trait Broker: Send + Sync {
     /// Makes a topic, unless it is there. Without `retention`, it keeps its records for good.
     async fn create(&self, topic: &str, partitions: u32, retention: Option<Duration>) -> Result<()>;
@@ -64,7 +64,7 @@ pub trait Broker: Send + Sync {
 }
 
 /// Reads one topic. After an error, or a call that was given up, it is of no use.
-#[async_trait]
+#[dyn_async]
 pub trait Reader: Send {
     /// Goes on.
     ///

@@ -12,7 +12,7 @@ use crate::repair::Repair;
 use crate::site::{BranchOptions, FragmentStatistics, Isolation, PreparedBranch, SiteTable};
 use crate::splits::Splitter;
 use crate::verify::Verified;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::leaderless::Clock;
 use atoll_model::{Catalog, Error, FragmentId, NodeId, RelationId, Result, SiteId, Table, Timestamp};
 use futures::StreamExt as _;
@@ -33,7 +33,7 @@ pub struct DataDirectory {
 }
 
 /// The node, as the query layer sees it.
-#[async_trait]
+#[dyn_async]
 pub trait Cluster: Send + Sync {
     /// The newest committed catalog.
     fn catalog(&self) -> Arc<Catalog>;

@@ -3,7 +3,7 @@
 //! Transactions write such copies through [`crate::site`] like any other.
 
 use crate::site::Replica;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::leaderless::{Asked, Clock, Forget, Head, Loss, Piece, RequestRecord, Standing};
 use atoll_model::{FragmentId, RelationId, Result, SiteId};
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,7 @@ pub type Pieces = Box<dyn Iterator<Item = Result<Piece>> + Send>;
 pub type Losses = Box<dyn Iterator<Item = Result<(Loss, u64)>> + Send>;
 
 /// The copies of leaderless tables at this process's sites. Calls that change one copy must not overlap. All fail with `DataCorrupted`, `Io` or `DiskFull`, as the store does.
-#[async_trait]
+#[dyn_async]
 #[expect(clippy::missing_errors_doc, reason = "they are the same for all")]
 pub trait LeaderlessStore: Send + Sync {
     /// A timestamp since which a copy is unchanged.

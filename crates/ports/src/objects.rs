@@ -1,6 +1,6 @@
 //! Objects: bytes under a name, written once and never changed, as files of this process or at an object store.
 
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::Result;
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -10,7 +10,7 @@ use std::ops::Range;
 pub type ObjectBytes = BoxStream<'static, Result<Bytes>>;
 
 /// A place of objects.
-#[async_trait]
+#[dyn_async]
 pub trait ObjectStore: Send + Sync {
     /// Checks that a remote store is reachable and accepts the credentials.
     ///

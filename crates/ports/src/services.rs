@@ -2,7 +2,7 @@
 
 use crate::broker::Broker;
 use crate::objects::ObjectStore;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Result, Site};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub trait Services: Send + Sync {
 }
 
 /// A server that keeps bytes for a while, or loses them. One that is away has nothing, and is not waited for.
-#[async_trait]
+#[dyn_async]
 pub trait CacheServer: Send + Sync {
     /// Makes sure that it answers.
     ///

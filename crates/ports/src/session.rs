@@ -8,7 +8,7 @@ use crate::cluster::Use;
 use crate::objects::ObjectStore;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Blob, Catalog, Error, Result, Site, SqlType, Value, Zone};
 use futures::stream::BoxStream;
 use std::any::Any;
@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 pub type BatchStream = BoxStream<'static, Result<RecordBatch>>;
 
 /// The SQL engine, as an entrance sees it.
-#[async_trait]
+#[dyn_async]
 pub trait Database: Send + Sync {
     /// Opens a session for an authenticated user.
     ///
@@ -124,7 +124,7 @@ pub enum TransactionStatus {
 pub const STACK_BYTES: usize = 64 << 20;
 
 /// One client's session. Calls come one at a time.
-#[async_trait]
+#[dyn_async]
 pub trait Session: Send {
     /// Splits a simple query's text into statements. An empty text gives none.
     ///
@@ -418,7 +418,7 @@ pub struct CopyIn {
 }
 
 /// Takes rows until it is finished or dropped (which takes nothing).
-#[async_trait]
+#[dyn_async]
 pub trait RowSink: Send {
     /// Takes a batch of the schema announced. Waits when the engine cannot keep up (back-pressure).
     ///

@@ -26,7 +26,7 @@ pub use branch::{
 };
 
 use crate::query::SiteQuery;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, FragmentId, NewSequence, Result, Row, SiteEngine, SiteId, SqlType, Table, Value};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -92,7 +92,7 @@ pub struct Capacity {
 }
 
 /// One place where rows live.
-#[async_trait]
+#[dyn_async]
 pub trait Site: Send + Sync + fmt::Debug {
     /// Its id in the catalog.
     fn id(&self) -> SiteId;

@@ -2,11 +2,11 @@
 //!
 //! Invariant: none of this changes what a table holds; what was begun goes on without the caller, and after a crash.
 
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{FragmentId, Reshape, Result, Value};
 
 /// What changes the fragments of tables.
-#[async_trait]
+#[dyn_async]
 pub trait Splitter: Send + Sync {
     /// Changes fragments of a table from which others may be derived, and theirs with them, and returns when the heirs serve. A range that is to be split at no
     /// key is split at the one that halves its load, or else its rows.

@@ -10,7 +10,7 @@
 //!   than the transport's own time-out. A slow reader holds up its sender, and nobody else.
 //! * Messages are bounded ([`MAX_MESSAGE`]), and so are those on their way in one conversation.
 
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -157,7 +157,7 @@ fn unavailable(message: String) -> Error {
 }
 
 /// The way to other nodes.
-#[async_trait]
+#[dyn_async]
 pub trait Transport: Send + Sync + fmt::Debug {
     /// Asks the node at an address, and waits for the answer no longer than given.
     ///
@@ -179,7 +179,7 @@ pub trait Transport: Send + Sync + fmt::Debug {
 }
 
 /// Who answers for one [`Service`] of a node.
-#[async_trait]
+#[dyn_async]
 pub trait Answerer: Send + Sync {
     /// Answers a question of another node.
     ///

@@ -8,7 +8,7 @@ mod delivery;
 mod options;
 mod reader;
 
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, Site};
 use atoll_ports::broker::{Broker, NewRecord, Reader};
 use client::{Client, Context, PATIENCE, blocking};
@@ -105,7 +105,7 @@ impl Kafka {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Broker for Kafka {
     async fn create(&self, topic: &str, count: u32, retention: Option<Duration>) -> Result<()> {
         match self.ask(topic, partitions).await {

@@ -3,7 +3,7 @@
 //! Invariant: any error that concerns records ends it. The library would go on behind what it could not read.
 
 use super::client::{Client, Context, blocking};
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, Result};
 use atoll_ports::broker::{Fetched, Reader, Record};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -107,7 +107,7 @@ impl State {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Reader for TopicReader {
     async fn fetch(&mut self) -> Result<Fetched> {
         let mut state = self.0.take().ok_or_else(|| Error::internal("a reader that has failed is read"))?;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a file has its object's name only when all its bytes are on disk. Until then it ends in `.part`, and what a crash leaves of it is listed under that name.
 
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::objects::{ObjectBytes, ObjectEntry, ObjectStore};
 use bytes::BytesMut;
@@ -49,7 +49,7 @@ impl Drop for Unfinished<'_> {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl ObjectStore for Files {
     async fn write(&self, name: &str, mut bytes: ObjectBytes) -> Result<()> {
         let path = self.path(name);

@@ -9,7 +9,7 @@
 mod groups;
 mod leaderless;
 
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{
     Error, ErrorKind, FragmentId, IndexId, RelationId, Result, Row, SiteEngine, SiteId, Table, Timestamp, Value,
 };
@@ -175,7 +175,7 @@ struct EmbeddedSite {
     epoch: u64,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Site for EmbeddedSite {
     fn id(&self) -> SiteId {
         self.id
@@ -310,7 +310,7 @@ fn mode(mode: LockMode) -> kv::LockMode {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Branch for EmbeddedBranch {
     fn snapshot(&self) -> Timestamp {
         Timestamp(self.txn.snapshot())

@@ -16,7 +16,7 @@
 //! Invariant: a failure says no more than is known, as [`Failure`] has it, also if it was found by the node between.
 
 use super::hand_on;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::transport::{Answerer, Answerers, Conversation, Failure, Service, Transport, bounded};
 use bytes::Bytes;
@@ -155,7 +155,7 @@ impl fmt::Debug for Detours {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Transport for Detours {
     async fn ask(&self, address: &str, service: Service, question: Bytes, within: Duration) -> Result<Bytes, Failure> {
         if let Some(by) = self.0.detour(address) {
@@ -366,7 +366,7 @@ fn service(name: &str) -> Result<Service> {
     known.ok_or_else(|| Error::unsupported(format!("passing on what is for the service {name}")))
 }
 
-#[async_trait]
+#[dyn_async]
 impl Answerer for Between {
     async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes> {
         let (head, rest) = read(&question)?;

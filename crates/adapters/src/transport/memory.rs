@@ -3,7 +3,7 @@
 //! Invariant: as over a real network, a question that was cut off on its way there is unreached, and one whose answer was cut off is lost.
 
 use super::{hand_on, hold};
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId};
 use atoll_ports::transport::{Answerers, Conversation, Failure, Service, Transport, bounded};
 use bytes::Bytes;
@@ -109,7 +109,7 @@ impl Way {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Transport for Way {
     async fn ask(&self, address: &str, service: Service, question: Bytes, within: Duration) -> Result<Bytes, Failure> {
         bounded(service, &question).map_err(Failure::Unreached)?;

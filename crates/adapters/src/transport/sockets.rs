@@ -1,6 +1,6 @@
 //! What connections between nodes are made of: TCP, or a network that is simulated, in which nodes can be tested.
 
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Connection for S {}
 
 /// A network.
-#[async_trait]
+#[dyn_async]
 pub trait Sockets: Send + Sync + fmt::Debug {
     /// Connects to an address.
     ///
@@ -29,7 +29,7 @@ pub trait Sockets: Send + Sync + fmt::Debug {
 }
 
 /// Where connections come in.
-#[async_trait]
+#[dyn_async]
 pub trait Listener: Send {
     /// The address.
     ///
@@ -48,7 +48,7 @@ pub trait Listener: Send {
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Tcp;
 
-#[async_trait]
+#[dyn_async]
 impl Sockets for Tcp {
     async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn Connection>> {
         let stream = TcpStream::connect(address).await?;
@@ -61,7 +61,7 @@ impl Sockets for Tcp {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Listener for TcpListener {
     fn address(&self) -> io::Result<SocketAddr> {
         self.local_addr()

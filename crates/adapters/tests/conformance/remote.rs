@@ -5,11 +5,11 @@ use crate::world::{
     TestResult, account, all_go_on, begin, column, engine, everything, failure, insert, key, lock, replica, rows, set,
     table, text,
 };
-use async_trait::async_trait;
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::site::remote::{Caller, Host, Pace, RemoteNode, Runs, SiteServer};
 use atoll_adapters::transport::grpc::{GrpcTransport, Listening, Options, listen};
 use atoll_adapters::transport::memory::Network;
+use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Outcome, ParticipantId, Result, SiteId, SqlType, Value};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
@@ -60,7 +60,7 @@ pub fn answerers(engine: &Arc<EmbeddedEngine>) -> Answerers {
 
 struct Engine(Arc<EmbeddedEngine>);
 
-#[async_trait]
+#[dyn_async]
 impl Host for Engine {
     async fn admit(&self, epoch: u64) -> Result<()> {
         self.0.admit(epoch).await
@@ -134,7 +134,7 @@ struct Lossy {
     next: Arc<Mutex<Fate>>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Transport for Lossy {
     async fn ask(
         &self,

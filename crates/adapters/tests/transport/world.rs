@@ -1,10 +1,10 @@
 //! Nodes for the checks, over each kind of network; and answerers from closures.
 
-use async_trait::async_trait;
 use atoll_adapters::transport::certificates::Authority;
 use atoll_adapters::transport::detour::Detours;
 use atoll_adapters::transport::grpc::{GrpcTransport, Listening, Options, PeerTls, listen};
 use atoll_adapters::transport::memory::Network;
+use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, NodeId, Result};
 use atoll_ports::transport::{Answerer, Answerers, Conversation, Service, Transport};
 use bytes::Bytes;
@@ -201,14 +201,14 @@ pub fn echo() -> Answers {
     answering(|_, question| async { Ok(question) })
 }
 
-#[async_trait]
+#[dyn_async]
 impl Answerer for Answers {
     async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes> {
         (self.0)(from, question).await
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Answerer for Holds {
     async fn answer(&self, _: NodeId, _: Bytes) -> Result<Bytes> {
         Err(Error::unsupported("a question"))

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::leaderless::Clock;
 use atoll_model::{Catalog, FragmentId, RelationId, Result, SiteId, Table};
 use atoll_node::Node;
@@ -44,7 +44,7 @@ impl Current {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Cluster for Current {
     fn catalog(&self) -> Arc<Catalog> {
         self.0.load().catalog()

@@ -4,8 +4,8 @@
 
 use std::sync::{Arc, Weak};
 
-use async_trait::async_trait;
 use atoll_adapters::site::remote::Host;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_node::Node;
 use atoll_ports::query::SiteQuery;
@@ -32,7 +32,7 @@ impl Groups {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Host for Groups {
     /// Groups end with the term of their driver, and are fenced at their members.
     async fn admit(&self, _: u64) -> Result<()> {

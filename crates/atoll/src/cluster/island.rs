@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-use async_trait::async_trait;
 use atoll_front::Availability;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, FragmentId, NodeId, Result, Site as Definition, SiteEngine, Timestamp};
 use atoll_node::island::{self, Remains};
 use atoll_node::{Environment, Links, Node, Replicator};
@@ -202,7 +202,7 @@ fn nobody() -> Error {
     Error::new(ErrorKind::SiteUnavailable, "this node reaches no majority of the cluster's nodes")
 }
 
-#[async_trait]
+#[dyn_async]
 impl Links for Nobody {
     fn me(&self) -> NodeId {
         self.terms.me

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use atoll_adapters::site::remote::Runs;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
 use atoll_node::Links;
 use atoll_peers::coordinator::Role;
@@ -30,7 +30,7 @@ impl TermLinks {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Links for TermLinks {
     fn me(&self) -> NodeId {
         self.here.me

@@ -25,7 +25,6 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use async_trait::async_trait;
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::site::remote::Host;
 use atoll_adapters::transport::EventLoop;
@@ -33,6 +32,7 @@ use atoll_adapters::transport::detour::Detours;
 use atoll_adapters::transport::grpc::{self, GrpcTransport, Listening};
 use atoll_adapters::transport::sockets::{Sockets, Tcp};
 use atoll_front::{Availability, FrontConfig, FrontHandle, Unavailable};
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId};
 use atoll_node::membership;
 use atoll_peers::bootstrap::Bootstrap;
@@ -252,7 +252,7 @@ struct Sites {
     workspace: Workspace,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Host for Sites {
     async fn admit(&self, epoch: u64) -> Result<()> {
         self.engine.admit(epoch).await

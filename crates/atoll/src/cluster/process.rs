@@ -3,8 +3,8 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use atoll_front::{Candidate, Election, NodeMetrics, Process, TableMetrics};
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
 use atoll_peers::coordinator::{Policy, Role};
 use atoll_peers::marks::Marks;
@@ -74,7 +74,7 @@ impl Member {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Process for ThisNode {
     async fn status(&self) -> serde_json::Value {
         let node = |info: NodeInfo| {

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_peers::marks::Marks;
 use atoll_ports::transport::{Answerer, Answerers, Conversation, Service};
@@ -75,7 +75,7 @@ impl Slot {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Answerer for Slot {
     async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes> {
         self.get()?.answer(from, question).await
@@ -100,7 +100,7 @@ impl Guarded {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Answerer for Guarded {
     async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes> {
         self.handler_for(from).await?.answer(from, question).await

@@ -12,22 +12,24 @@ type TestResult = Result<(), Box<dyn std::error::Error>>;
 
 /// Which of our crates each one may use, directly.
 const ALLOWED: &[(&str, &[&str])] = &[
+    ("atoll-macros", &[]),
     ("atoll-model", &[]),
     ("atoll-protocol", &["atoll-model"]),
     ("atoll-sim", &["atoll-model", "atoll-protocol"]),
-    ("atoll-ports", &["atoll-model"]),
+    ("atoll-ports", &["atoll-macros", "atoll-model"]),
     ("atoll-storage", &["atoll-model"]),
     ("atoll-tls", &[]),
-    ("atoll-adapters", &["atoll-model", "atoll-ports", "atoll-storage", "atoll-tls"]),
-    ("atoll-node", &["atoll-model", "atoll-ports", "atoll-protocol"]),
-    ("atoll-peers", &["atoll-model", "atoll-ports", "atoll-protocol", "atoll-storage"]),
-    ("atoll-query", &["atoll-model", "atoll-ports"]),
-    ("atoll-front", &["atoll-model", "atoll-ports"]),
+    ("atoll-adapters", &["atoll-macros", "atoll-model", "atoll-ports", "atoll-storage", "atoll-tls"]),
+    ("atoll-node", &["atoll-macros", "atoll-model", "atoll-ports", "atoll-protocol"]),
+    ("atoll-peers", &["atoll-macros", "atoll-model", "atoll-ports", "atoll-protocol", "atoll-storage"]),
+    ("atoll-query", &["atoll-macros", "atoll-model", "atoll-ports"]),
+    ("atoll-front", &["atoll-macros", "atoll-model", "atoll-ports"]),
     ("atoll-cli", &["atoll-tls"]),
     ("atoll-bench", &["atoll-model", "atoll-cli"]),
     (
         "atoll",
         &[
+            "atoll-macros",
             "atoll-model",
             "atoll-ports",
             "atoll-protocol",

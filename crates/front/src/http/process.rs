@@ -1,7 +1,7 @@
 //! The process around the entrances, as HTTP shows it and asks it: a database by itself, or a node of a cluster.
 
 use super::TableMetrics;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, Timestamp};
 use atoll_ports::cluster::NodeInfo;
 use atoll_ports::group::{GroupElection, GroupInfo};
@@ -10,7 +10,7 @@ use std::time::Duration;
 use utoipa::ToSchema;
 
 /// What a process is and does besides its database. What is here already is for one without a cluster, replica groups or a clock.
-#[async_trait]
+#[dyn_async]
 pub trait Process: Send + Sync {
     /// What `/status` shows: nodes, sites, tables …
     async fn status(&self) -> serde_json::Value;

@@ -4,7 +4,7 @@
 //! Invariants: the session is in one place at a time, with its connection or with a task; a task whose answer nobody waits for
 //! any more is aborted. Batches come through a channel for one: nothing is read ahead beyond it. A task's panic is the connection's.
 
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, Result, SqlType, Value, Zone};
 use atoll_ports::session::{
     BatchStream, Canceller, Execution, Notice, Parsed, Prepared, ResultColumn, Session, TransactionStatus,
@@ -128,7 +128,7 @@ fn lost() -> Error {
     Error::internal("the session went away with a statement that was given up")
 }
 
-#[async_trait]
+#[dyn_async]
 impl Session for RoamingSession {
     fn parse(&mut self, sql: &str) -> Result<Vec<Parsed>> {
         self.here()?.parse(sql)

@@ -18,7 +18,7 @@ type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
 struct Nothing;
 
-#[async_trait::async_trait]
+#[atoll_macros::dyn_async]
 impl Process for Nothing {
     async fn status(&self) -> serde_json::Value {
         serde_json::json!({ "node": 1 })

@@ -2,8 +2,8 @@
 
 use crate::http::{JSON, ask, open};
 use crate::request::request;
-use async_trait::async_trait;
 use atoll_front::{Limits, Process};
+use atoll_macros::dyn_async;
 use atoll_model::{Result, SiteId};
 use atoll_ports::group::{GroupElection, GroupInfo, MemberInfo, Role};
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use std::time::Duration;
 /// A database by itself with these groups.
 struct Grouped(Vec<GroupInfo>);
 
-#[async_trait]
+#[dyn_async]
 impl Process for Grouped {
     async fn status(&self) -> Value {
         json!({ "tables": 1 })

@@ -4,8 +4,8 @@
 
 use crate::fake::{Fake, FakeDatabase};
 use crate::request::request;
-use async_trait::async_trait;
 use atoll_front::{Candidate, Election, FrontConfig, FrontHandle, Limits, NodeMetrics, Process, always, serve};
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
 use atoll_ports::cluster::NodeInfo;
 use base64::Engine as _;
@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 /// A database by itself.
 struct Alone;
 
-#[async_trait]
+#[dyn_async]
 impl Process for Alone {
     async fn status(&self) -> Value {
         json!({ "sites": ["beijing"] })
@@ -29,7 +29,7 @@ impl Process for Alone {
 /// One of two nodes.
 struct Member;
 
-#[async_trait]
+#[dyn_async]
 impl Process for Member {
     async fn status(&self) -> Value {
         json!({ "node": 1 })

@@ -16,7 +16,7 @@ use tokio_rustls::client::TlsStream;
 
 struct NoStatus;
 
-#[async_trait::async_trait]
+#[atoll_macros::dyn_async]
 impl Process for NoStatus {
     async fn status(&self) -> serde_json::Value {
         serde_json::json!({})

@@ -15,7 +15,7 @@ use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
 struct NoStatus;
 
-#[async_trait::async_trait]
+#[atoll_macros::dyn_async]
 impl Process for NoStatus {
     async fn status(&self) -> serde_json::Value {
         serde_json::json!({})

@@ -9,7 +9,7 @@
 use super::recover::name;
 use super::{Coordinator, TransactionOptions, log};
 use crate::term::Question;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Outcome, ParticipantId, Result, Timestamp};
 use atoll_ports::site::{Branch, BranchOptions, Finished, Site};
 use atoll_protocol::commit::{Commit, Committed, Effect, Input, Options, Participant, Records, Work};
@@ -32,7 +32,7 @@ pub(crate) struct Part {
 }
 
 /// What follows from the outcome within the node: called once, when it is known, before the client hears of it.
-#[async_trait]
+#[dyn_async]
 pub(crate) trait Ending: Send {
     /// The transaction has committed, or is rolled back.
     async fn end(self: Box<Self>, committed: bool);

@@ -9,7 +9,7 @@ use super::footprint::Footprint;
 use super::leader::{Leader, Open, Place};
 use super::member::logged;
 use super::row_limit;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Row, Table, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::query::SiteQuery;
@@ -152,7 +152,7 @@ impl GroupBranch {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Branch for GroupBranch {
     fn snapshot(&self) -> Timestamp {
         self.branch.snapshot()

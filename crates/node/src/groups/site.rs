@@ -7,7 +7,7 @@ use super::driver::{State, unavailable};
 use super::leader::{Leader, Place, Seat};
 use super::supervise::{self, Setting, Setup, Supervised};
 use super::{election, roster, status};
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Catalog, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteEngine, SiteId, Value};
 use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::query::SiteQuery;
@@ -183,7 +183,7 @@ impl fmt::Debug for GroupSite {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Site for GroupSite {
     fn id(&self) -> SiteId {
         self.id

@@ -3,12 +3,12 @@
 use super::Replicator;
 use super::wire::{Question, decode, encode};
 use crate::coordinator::wall_clock;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{NodeId, Result};
 use atoll_ports::transport::{Answerer, Conversation};
 use bytes::Bytes;
 
-#[async_trait]
+#[dyn_async]
 impl Answerer for Replicator {
     async fn answer(&self, _: NodeId, question: Bytes) -> Result<Bytes> {
         let layout = self.layout.load_full();

@@ -4,7 +4,7 @@
 //! (recovery, purging, ending connections) follows a new check.
 
 use super::guard::{Guard, Purpose, Status};
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{FragmentId, Result, Row, SiteEngine, SiteId, Value};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
@@ -26,7 +26,7 @@ impl fmt::Debug for GuardedSite {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Site for GuardedSite {
     fn id(&self) -> SiteId {
         self.site.id()

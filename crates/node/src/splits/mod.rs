@@ -20,7 +20,7 @@ pub(crate) use meter::Meters;
 
 use crate::node::Node;
 use crate::term::Question;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, FragmentId, Reshape, Result};
 use atoll_ports::cluster::MoveInfo;
 use atoll_ports::splits::{FragmentLoad, HotFragment, Splitter};
@@ -108,7 +108,7 @@ impl Node {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Splitter for Node {
     async fn reshape(&self, table: &str, reshape: Reshape) -> Result<()> {
         orders::reshape(self, table, reshape).await

@@ -5,13 +5,13 @@ use super::{Asker, over};
 use crate::copies;
 use crate::node::Node;
 use crate::persist;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{CATALOG_FORMAT, Catalog, NodeId, Result};
 use atoll_ports::cluster::{Cluster as _, RebalanceOrder};
 use atoll_ports::transport::{Answerer, Conversation};
 use bytes::Bytes;
 
-#[async_trait]
+#[dyn_async]
 impl Answerer for Node {
     async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes> {
         let term = self.term.as_ref().ok_or_else(over)?;

@@ -30,7 +30,7 @@ pub(crate) use reads::{Asker, Elsewhere};
 pub(crate) use wire::{Question, Resource, Turn};
 
 use crate::persist::Purge;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, ParticipantId, Result, Timestamp};
 use atoll_ports::transport::Conversation;
 use atoll_protocol::Incarnation;
@@ -58,7 +58,7 @@ const LEASE: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// How the nodes of a term reach each other, and keep those out that are lost. Implemented by whoever wires nodes.
-#[async_trait]
+#[dyn_async]
 pub trait Links: Send + Sync {
     /// This node.
     fn me(&self) -> NodeId;

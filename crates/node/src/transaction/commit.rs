@@ -13,7 +13,7 @@ use super::ddl::Ddl;
 use crate::coordinator::{self, Ending, Part};
 use crate::others::Serving;
 use crate::persist::Purge;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, Result, Timestamp};
 use atoll_ports::site::{Branch, Isolation, ParticipantId};
 use atoll_protocol::commit::Work;
@@ -162,7 +162,7 @@ struct Settle {
     dropped: Vec<Purge>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Ending for Settle {
     async fn end(self: Box<Self>, committed: bool) {
         let Settle { txn, ddl, dropped } = *self;

@@ -33,7 +33,7 @@ use crate::definitions::Definitions;
 use crate::gates::Held;
 use crate::node::Node;
 use crate::term::{self, Resource};
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{
     Catalog, CatalogCommand, CatalogVersion, Error, ErrorKind, FragmentId, IndexId, Result, Row, SiteId, Table,
     Timestamp, Value,
@@ -226,7 +226,7 @@ impl Txn {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Transaction for Txn {
     fn id(&self) -> u64 {
         self.id

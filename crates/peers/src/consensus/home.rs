@@ -11,7 +11,7 @@ use super::Consensus;
 use super::commit::superseded;
 use super::peer::unavailable;
 use super::record::Value;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{
     Error, ErrorKind, FragmentId, IndexId, ParticipantId, Result, Row, SiteEngine, SiteId, Table, Timestamp,
     Value as Field,
@@ -46,7 +46,7 @@ struct Home {
     branches: AtomicU64,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Site for Home {
     fn id(&self) -> SiteId {
         SiteId(0)
@@ -136,7 +136,7 @@ impl HomeBranch {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Branch for HomeBranch {
     fn snapshot(&self) -> Timestamp {
         self.consensus.peer.replica.timestamp()

@@ -43,7 +43,7 @@ pub use members::{Member, check_cluster};
 pub use stored::StoredState;
 
 use crate::wire;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
 use atoll_ports::site::Site;
 use atoll_ports::transport::{Answerer, Transport};
@@ -301,7 +301,7 @@ impl fmt::Debug for Consensus {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Answerer for Consensus {
     async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes> {
         let Peer { raft, me, .. } = &self.peer;
@@ -338,7 +338,7 @@ impl Answerer for Consensus {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Registry for Consensus {
     async fn propose(&self, proposal: Proposal) -> Result<()> {
         self.writes.write(Command::Propose(proposal)).await
@@ -363,7 +363,7 @@ impl Registry for Consensus {
 }
 
 /// The coordinator's register, as whoever drives its election sees it.
-#[async_trait]
+#[dyn_async]
 pub trait Registry: Send + Sync {
     /// Has the register changed, if it is as the proposal expects. Whether it was is seen in [`Registry::register`] alone: returning says only that
     /// the request was passed on.

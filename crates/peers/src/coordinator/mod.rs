@@ -17,7 +17,7 @@ use crate::clock::{Alarm, Driver};
 use crate::consensus::Registry;
 use crate::membership::Members;
 use crate::wire;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::transport::Answerer;
 use atoll_protocol::election::holder::{self, Effect, Holder, Input, Proposal, Register, Skew};
@@ -341,7 +341,7 @@ impl Driver for Coordination {
 }
 
 /// What others ask about elections, by way of [`Members`].
-#[async_trait]
+#[dyn_async]
 impl Answerer for Coordination {
     async fn answer(&self, _from: NodeId, question: Bytes) -> Result<Bytes> {
         match wire::decode(&question)? {

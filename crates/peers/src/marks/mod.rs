@@ -14,7 +14,7 @@ use crate::consensus::{Consensus, Member, StoredState};
 use crate::membership::Run;
 use crate::records::Records;
 use crate::{timestamps, wire};
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
 use atoll_ports::transport::{Answerer, Failure, Service, Transport};
 use atoll_storage::Store;
@@ -381,7 +381,7 @@ async fn run(marks: Weak<Marks>) {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Answerer for Marks {
     async fn answer(&self, _: NodeId, request: Bytes) -> Result<Bytes> {
         let report: state::Report = wire::decode(&request)?;

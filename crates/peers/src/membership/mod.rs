@@ -18,7 +18,7 @@ pub use runs::Run;
 use crate::clock::{Alarm, Driver};
 use crate::records::Records;
 use crate::wire;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
 use atoll_ports::transport::{Answerer, Failure, Service, Transport};
 use atoll_protocol::membership::{Address, Effect, Input, Membership, Message};
@@ -293,7 +293,7 @@ impl Driver for Members {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Answerer for Members {
     async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes> {
         match wire::decode(&question)? {

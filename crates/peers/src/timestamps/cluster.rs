@@ -10,7 +10,7 @@ use crate::coordinator::{Coordination, Role};
 use crate::membership::Members;
 use crate::records::Records;
 use crate::wire;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
 use atoll_ports::transport::{Answerer, Service, Transport};
 use atoll_storage::Store;
@@ -226,7 +226,7 @@ async fn follow(this: Weak<ClusterTimestamps>) {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Answerer for ClusterTimestamps {
     async fn answer(&self, _from: NodeId, question: Bytes) -> Result<Bytes> {
         let first = Generation::FIRST.number;

@@ -19,7 +19,7 @@ pub use cluster::{ClusterTimestamps, Place};
 
 use crate::membership::Members;
 use crate::wire;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
 use atoll_ports::transport::{Answerer, Service, Transport};
 use atoll_protocol::timestamp::{Reply, Request, ServerId, Servers};
@@ -171,7 +171,7 @@ impl Timestamps {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Answerer for Timestamps {
     async fn answer(&self, _from: NodeId, question: Bytes) -> Result<Bytes> {
         match wire::decode(&question)? {

@@ -1,7 +1,7 @@
 //! A process of a node, as far as others can tell: it can be killed and stopped as a whole.
 
-use async_trait::async_trait;
 use atoll_adapters::transport::memory::Network;
+use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, NodeId};
 use atoll_peers::membership::{Identity, Members, Run};
 use atoll_ports::transport::{Answerer, Answerers, Service, Transport};
@@ -103,7 +103,7 @@ struct Inside {
     answerer: Arc<dyn Answerer>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Answerer for Inside {
     async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes, Error> {
         let answerer = self.answerer.clone();

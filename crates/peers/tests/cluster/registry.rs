@@ -1,6 +1,6 @@
 //! A register that all nodes agree on, without the machinery that makes them: one order of proposals, applied at each node after a while.
 
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_peers::consensus::Registry;
 use atoll_protocol::election::holder::{Proposal, Register};
@@ -64,7 +64,7 @@ async fn delay() {
     tokio::time::sleep(Duration::from_millis(rand::random_range(1..5))).await;
 }
 
-#[async_trait]
+#[dyn_async]
 impl Registry for Replica {
     async fn propose(&self, proposal: Proposal) -> Result<()> {
         delay().await;

@@ -3,7 +3,7 @@
 mod cluster;
 mod interrupted_snapshot;
 
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId};
 use atoll_peers::consensus::{Consensus, Registry as _, check_cluster};
 use atoll_ports::transport::{Answerer, Answerers, Service};
@@ -236,7 +236,7 @@ async fn a_node_that_waits_is_taken_in() -> TestResult {
 /// Refuses everybody, as a node of another cluster does.
 struct Elsewhere;
 
-#[async_trait]
+#[dyn_async]
 impl Answerer for Elsewhere {
     async fn answer(&self, _: NodeId, _: Bytes) -> Result<Bytes, Error> {
         Err(Error::new(ErrorKind::InvalidAuthorization, "another cluster"))

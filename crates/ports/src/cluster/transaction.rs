@@ -8,7 +8,7 @@ use crate::leaderless::SessionClock;
 use crate::query::{SiteExpr, SiteQuery};
 use crate::session::BatchStream;
 use crate::site::{BranchOptions, LockMode, LockWait, LockedRow, RowChange, ScanRequest};
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Catalog, CatalogCommand, Error, IndexId, Result, Row, SiteId, Table, Timestamp, Value};
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ pub struct FragmentRef {
 
 /// A transaction. Calls may come from several tasks at once (partitions of one query), but statements come one at a time.
 /// Dropping it rolls it back.
-#[async_trait]
+#[dyn_async]
 pub trait Transaction: Send + Sync {
     /// Its number, for views and logs.
     fn id(&self) -> u64;

@@ -4,7 +4,7 @@ use super::{PreparedName, Replica};
 use crate::digest::{self, Digest};
 use crate::query::{SiteExpr, SiteQuery};
 use crate::session::BatchStream;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, IndexId, Result, Row, Table, Timestamp, Value};
 use serde::{Deserialize, Serialize};
 use std::ops::Bound;
@@ -127,7 +127,7 @@ pub struct Drift {
 }
 
 /// A transaction's part at one participant. Calls may come from several tasks at once.
-#[async_trait]
+#[dyn_async]
 pub trait Branch: Send + Sync {
     /// The timestamp of the current snapshot.
     fn snapshot(&self) -> Timestamp;

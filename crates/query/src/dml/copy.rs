@@ -3,7 +3,7 @@
 use super::{check_rows, defaults};
 use crate::rows;
 use crate::session::context::StatementContext;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, Result, Row, SqlType, Table, Value};
 use atoll_ports::session::RowSink;
 use atoll_ports::site::RowChange;
@@ -61,7 +61,7 @@ impl CopySink {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl RowSink for CopySink {
     async fn push(&mut self, batch: RecordBatch) -> Result<()> {
         let types = self.types.clone();

@@ -50,7 +50,7 @@ fn is_announcement(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use async_trait::async_trait;
+    use atoll_macros::dyn_async;
     use atoll_model::Error;
     use atoll_ports::objects::ObjectBytes;
     use futures::stream::BoxStream;
@@ -61,7 +61,7 @@ mod tests {
     #[derive(Default)]
     struct Names(Mutex<Vec<ObjectEntry>>);
 
-    #[async_trait]
+    #[dyn_async]
     impl ObjectStore for Names {
         async fn write(&self, name: &str, _bytes: ObjectBytes) -> Result<()> {
             let written = name.rsplit('-').next().and_then(|time| time.parse().ok()).unwrap_or(0);

@@ -1,7 +1,7 @@
 //! A node in memory, for tests of this module: fragments are sorted vectors, a transaction reads them and writes nothing.
 
 use crate::rows;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{
     Catalog, CatalogCommand, Column, ColumnId, Error, ForeignKey, Fragment, FragmentBounds, FragmentId, Fragmentation,
     Index, IndexId, NamedObject, Place, ReadBalance, ReferentialAction, RelationId, Replication, Result, Row, Site,
@@ -196,7 +196,7 @@ fn in_range(key: &[Value], range: &KeyRange) -> bool {
     lower && upper
 }
 
-#[async_trait]
+#[dyn_async]
 impl Cluster for Memory {
     fn catalog(&self) -> Arc<Catalog> {
         self.catalog.clone().unwrap()
@@ -236,7 +236,7 @@ struct Reader {
     rows: HashMap<FragmentId, Vec<Row>>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Transaction for Reader {
     fn id(&self) -> u64 {
         1

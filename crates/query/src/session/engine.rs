@@ -13,7 +13,7 @@ use crate::broker::Outside;
 use crate::jobs::{self, Jobs};
 use crate::privileges::{Authority, Identity};
 use crate::read::{Engine, Workspace};
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Blob, Catalog, CatalogVersion, Error, ErrorKind, RelationId, Result};
 use atoll_ports::cluster::Cluster;
 use atoll_ports::objects::ObjectStore;
@@ -213,7 +213,7 @@ impl SqlEngine {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Database for SqlEngine {
     async fn connect(&self, startup: Startup) -> Result<Box<dyn Session>> {
         if !matches!(startup.database.as_str(), "atoll" | "") {

@@ -61,7 +61,7 @@ use crate::dml;
 use crate::pg::parse::{self, Statement};
 use crate::privileges::{Authority, Identity};
 use crate::read::Interrupt;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Blob, Catalog, Error, ErrorKind, MAX_SECOND_DIGITS, Result, Site, SqlType, Value, Zone};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{
@@ -271,7 +271,7 @@ fn timed_out() -> Error {
     Error::new(ErrorKind::QueryCanceled, "canceling statement due to statement timeout")
 }
 
-#[async_trait]
+#[dyn_async]
 impl Session for SqlSession {
     fn parse(&mut self, sql: &str) -> Result<Vec<Parsed>> {
         if let Some(statement) = self.engine.plans.parsed(sql) {

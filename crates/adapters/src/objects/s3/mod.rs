@@ -7,7 +7,7 @@ mod failure;
 mod options;
 mod transport;
 
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, Site};
 use atoll_ports::objects::{ObjectBytes, ObjectEntry, ObjectStore};
 use bytes::{Bytes, BytesMut};
@@ -151,7 +151,7 @@ impl S3 {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl ObjectStore for S3 {
     async fn check(&self) -> Result<()> {
         let checked = timeout(self.options.timeout, self.check_access()).await;

@@ -3,7 +3,7 @@
 //! Invariant: nothing here is done in an epoch's name, so it goes on whoever coordinates, and while nobody does.
 
 use super::EmbeddedEngine;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::leaderless::{Asked, Clock, Forget, Head, Piece, RequestRecord, Standing};
 use atoll_model::{Error, ErrorKind, FragmentId, RelationId, Result, SiteId};
 use atoll_ports::leaderless::{LeaderlessStore, Losses, Pieces};
@@ -54,7 +54,7 @@ impl EmbeddedEngine {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl LeaderlessStore for EmbeddedEngine {
     fn unchanged_since(&self, at: &Replica) -> Result<u64> {
         Ok(self.store.fragment_version(&*self.space(at.site)?, at.fragment.0))

@@ -22,7 +22,7 @@ use super::site::Shared;
 use super::{adopt, answer, digest, lock, scan, write};
 use crate::site::branch::{Phase, State, lost_commit, may_write};
 use crate::site::locks::Claims;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Row, Table, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::query::SiteQuery;
@@ -307,7 +307,7 @@ impl Inner {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Branch for MysqlBranch {
     fn snapshot(&self) -> Timestamp {
         self.0.state.lock().snapshot

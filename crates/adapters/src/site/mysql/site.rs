@@ -21,7 +21,7 @@ use crate::site::name::SiteName;
 use crate::site::owner::Owner;
 use crate::site::rollbacks::Rollbacks;
 use crate::site::statistics::Statistics;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Site as Definition, SiteEngine, SiteId, Timestamp};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
@@ -339,7 +339,7 @@ impl Shared {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Site for MysqlSite {
     fn id(&self) -> SiteId {
         self.id

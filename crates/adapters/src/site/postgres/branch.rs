@@ -20,7 +20,7 @@ use super::values::Raw;
 use super::{adopt, define, digest, lock, scan, values, write};
 use crate::site::branch::{Phase, Return, State, lost_commit, may_write};
 use crate::site::locks::Claims;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::query::{SiteExpr, SiteQuery};
@@ -342,7 +342,7 @@ pub(super) fn decode_columns(
     Ok(values)
 }
 
-#[async_trait]
+#[dyn_async]
 impl Branch for PostgresBranch {
     fn snapshot(&self) -> Timestamp {
         self.0.state.lock().snapshot

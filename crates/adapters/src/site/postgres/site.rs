@@ -14,7 +14,7 @@ use crate::site::name::SiteName;
 use crate::site::owner::Owner;
 use crate::site::rollbacks::Rollbacks;
 use crate::site::statistics::Statistics;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{
     Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteEngine, SiteId, Timestamp, Value,
 };
@@ -150,7 +150,7 @@ impl Shared {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Site for PostgresSite {
     fn id(&self) -> SiteId {
         self.id

@@ -7,7 +7,7 @@ use super::definitions::{Known, is_untold};
 use super::line::{Answer, Line};
 use super::scan::Scan;
 use super::wire::{At, Command, Definition, Outcome, Request, Standing};
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::query::{SiteExpr, SiteQuery};
@@ -101,7 +101,7 @@ fn ended() -> Error {
     Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended")
 }
 
-#[async_trait]
+#[dyn_async]
 impl Branch for RemoteBranch {
     /// Near the time of the snapshot: which it is, only the node knows.
     fn snapshot(&self) -> Timestamp {

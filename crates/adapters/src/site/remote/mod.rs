@@ -27,7 +27,7 @@ use crate::site::batcher::Batcher;
 use crate::site::clock::Clock;
 use crate::site::postgres::in_words;
 use crate::site::statistics::Statistics;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{ErrorKind, FragmentId, Result, Row, SiteEngine, SiteId, Value};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
@@ -221,7 +221,7 @@ struct RemoteSite {
     id: SiteId,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Site for RemoteSite {
     fn id(&self) -> SiteId {
         self.id

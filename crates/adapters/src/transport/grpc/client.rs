@@ -7,7 +7,7 @@ use super::conversation::{end, hear, reason, said, unheard};
 use super::envelope::Envelope;
 use super::identity::Own;
 use crate::nearby::Nearby;
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::ClusterId;
 use atoll_ports::transport::{Conversation, Failure, Service, Transport, bounded};
 use bytes::Bytes;
@@ -65,7 +65,7 @@ impl fmt::Debug for GrpcTransport {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Transport for GrpcTransport {
     async fn ask(&self, address: &str, service: Service, question: Bytes, within: Duration) -> Result<Bytes, Failure> {
         bounded(service, &question).map_err(Failure::Unreached)?;

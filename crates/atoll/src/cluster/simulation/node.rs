@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use atoll_adapters::transport::sockets::{Connection, Listener, Sockets};
+use atoll_macros::dyn_async;
 use atoll_model::NodeId;
 use atoll_storage::{Store, StoreOptions};
 use tempfile::TempDir;
@@ -42,7 +42,7 @@ pub fn directory() -> io::Result<TempDir> {
 #[derive(Debug)]
 struct Simulated;
 
-#[async_trait]
+#[dyn_async]
 impl Sockets for Simulated {
     async fn connect(&self, to: SocketAddr) -> io::Result<Box<dyn Connection>> {
         let connected = TcpStream::connect((name(to.port() - PORTS), to.port())).await;
@@ -57,7 +57,7 @@ impl Sockets for Simulated {
 
 struct Listening(TcpListener, SocketAddr);
 
-#[async_trait]
+#[dyn_async]
 impl Listener for Listening {
     fn address(&self) -> io::Result<SocketAddr> {
         Ok(self.1)

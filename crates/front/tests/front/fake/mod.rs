@@ -4,7 +4,7 @@
 
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray};
 use arrow_schema::{Schema, SchemaRef};
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Catalog, Error, ErrorKind, Result, SqlType, Value};
 use atoll_ports::scram;
 use atoll_ports::session::{
@@ -55,7 +55,7 @@ impl Fake {
 /// The database as `front` wants it.
 pub struct FakeDatabase(pub Arc<Fake>);
 
-#[async_trait]
+#[dyn_async]
 impl Database for FakeDatabase {
     async fn connect(&self, startup: Startup) -> Result<Box<dyn Session>> {
         if startup.database == "nowhere" {
@@ -171,7 +171,7 @@ struct Sink {
     batches: Vec<RecordBatch>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl RowSink for Sink {
     async fn push(&mut self, batch: RecordBatch) -> Result<()> {
         // Gives other tasks a chance, as a real engine would.
@@ -202,7 +202,7 @@ fn copy_options(sql: &str) -> CopyOptions {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Session for FakeSession {
     fn parse(&mut self, sql: &str) -> Result<Vec<Parsed>> {
         if let Some(at) = sql.find("SYNTAX") {

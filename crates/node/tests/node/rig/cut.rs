@@ -1,7 +1,7 @@
 //! Sites whose calls can be cut off: the process that makes them "dies" before or after one of them and makes no other, or it waits there
 //! while something else dies.
 
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{FragmentId, IndexId, Result, Row, SiteEngine, SiteId, Table, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::query::SiteQuery;
@@ -102,7 +102,7 @@ impl std::fmt::Debug for Cut {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Site for CutSite {
     fn id(&self) -> SiteId {
         self.site.id()
@@ -164,7 +164,7 @@ struct CutBranch {
     at: ParticipantId,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Branch for CutBranch {
     fn snapshot(&self) -> Timestamp {
         self.branch.snapshot()

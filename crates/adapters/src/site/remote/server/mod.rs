@@ -15,7 +15,7 @@ use self::conversation::Talk;
 use super::definitions::{Definitions, draw};
 use super::runs::Runs;
 use super::wire::{self, Sender};
-use async_trait::async_trait;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
@@ -31,7 +31,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Who has the sites.
-#[async_trait]
+#[dyn_async]
 pub trait Host: Send + Sync {
     /// Begins to compute the answer to a query over copies that this branch reads, as they are for it when this returns.
     ///
@@ -226,7 +226,7 @@ fn closed() -> Error {
     )
 }
 
-#[async_trait]
+#[dyn_async]
 impl Answerer for SiteServer {
     /// Admits an epoch, takes note of runs that are over, and says which process this is, and what it understands.
     async fn answer(&self, _: NodeId, question: Bytes) -> Result<Bytes> {
