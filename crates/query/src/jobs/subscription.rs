@@ -146,14 +146,13 @@ async fn survey(batch: &Batch<'_>, broker: &dyn Broker, at: &BrokerTopic) -> Res
         return Ok(positions);
     }
     let (name, gaps, seeks) = (quote_ident(&batch.consumer.definition.name), gaps.join("; "), seeks.join(", "));
-    let cause = if positions.values().any(|position| position.end == INVALIDATED) {
-        " because it was recreated or truncated, and the following SEEK reads all records that it has now"
+    let remedy = if positions.values().any(|position| position.end == INVALIDATED) {
+        " because it was recreated or truncated; to read all records that it has now"
     } else {
-        ""
+        "; to go on without them"
     };
     let message = format!(
-        "topic \"{}\" at site \"{}\" has lost records ({gaps}){cause}; \
-         to go on without them: ALTER CONSUMER {name} SEEK {seeks}",
+        "topic \"{}\" at site \"{}\" has lost records ({gaps}){remedy}: ALTER CONSUMER {name} SEEK {seeks}",
         at.name, at.site
     );
     Err(Error::new(ErrorKind::NotInPrerequisiteState, message))
