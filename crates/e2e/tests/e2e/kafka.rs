@@ -194,7 +194,7 @@ fn a_recreated_topic_stops_the_consumer_and_the_hint_reads_it_from_the_start() {
     // It stays stopped when the new topic grows beyond its offset.
     send(&producer, (5..=8).map(number));
     becomes(&mut client, "SELECT last_error LIKE '%offsets 0 to 5%' FROM atoll.consumers", &["t"]);
-    let hint = rows(&mut client, "SELECT split_part(last_error, 'without them: ', 2) FROM atoll.consumers");
+    let hint = rows(&mut client, "SELECT split_part(last_error, 'has now: ', 2) FROM atoll.consumers");
     assert_eq!(hint, ["ALTER CONSUMER c SEEK PARTITION 0 TO 0"]);
     run(&mut client, &hint[0]);
     becomes(&mut client, "SELECT count(*), sum(n) FROM done", &["8,36"]);
