@@ -21,6 +21,9 @@ const MOST_ROWS: usize = 16 << 10;
 /// Chunks that take less time grow, and those that take four times as long shrink: whoever wants one of their rows waits for so long.
 const SHORT: Duration = Duration::from_millis(40);
 
+/// A single-row chunk that takes longer than this has waited for a lock.
+const MAX_OVERHEAD: Duration = Duration::from_secs(1);
+
 /// What is being done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -84,11 +87,13 @@ impl Course {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Pace {
     rows: usize,
+    /// The time of the last single-row chunk: what round trips and the commit cost, however small a chunk is.
+    overhead: Duration,
 }
 
 impl Default for Pace {
     fn default() -> Self {
-        Pace { rows: FIRST_ROWS }
+        Pace { rows: FIRST_ROWS, overhead: Duration::ZERO }
     }
 }
 
@@ -105,9 +110,14 @@ impl Pace {
 
     /// A chunk went through, in this time.
     pub(crate) fn went(&mut self, took: Duration) {
-        if took < SHORT {
+        if self.rows == 1 {
+            self.overhead = took.min(MAX_OVERHEAD);
+        }
+        // On a slow link or disk no chunk is short, and the size would never grow again.
+        let short = SHORT.max(self.overhead * 2);
+        if took < short {
             self.rows = (self.rows * 2).min(MOST_ROWS);
-        } else if took > SHORT * 4 {
+        } else if took > short * 4 {
             self.rows = (self.rows / 2).max(1);
         }
     }

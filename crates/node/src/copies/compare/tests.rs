@@ -152,3 +152,15 @@ fn chunks_shrink_where_others_write_and_grow_again() {
     pace.went(Duration::from_secs(1));
     assert_eq!(pace.rows(), most / 2);
 }
+
+#[test]
+fn chunks_grow_again_on_a_slow_link() {
+    for overhead in [100, 300, 1500].map(Duration::from_millis) {
+        let mut pace = Pace::default();
+        pace.single();
+        for _ in 0..20 {
+            pace.went(overhead + Duration::from_micros(100) * u32::try_from(pace.rows()).expect("a chunk is small"));
+        }
+        assert!(pace.rows() > FIRST_ROWS, "{} rows with an overhead of {overhead:?}", pace.rows());
+    }
+}
