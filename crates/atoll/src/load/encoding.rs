@@ -38,11 +38,30 @@ pub fn detect(head: &[u8]) -> Option<&'static Encoding> {
     }
 }
 
+/// True if most non-ASCII text in `head` is valid UTF-8, which is very unlikely in a single-byte encoding.
+fn is_mostly_utf8(head: &[u8]) -> bool {
+    let valid = head.utf8_chunks().flat_map(|chunk| chunk.valid().chars()).filter(|c| !c.is_ascii()).count();
+    let malformed = head.utf8_chunks().filter(|chunk| !chunk.invalid().is_empty()).count();
+    valid > 2 * malformed
+}
+
+/// Rejects a single-byte `encoding` for a UTF-8 file. Its decoder would accept the file and turn `ë` into `Ã«`.
+pub fn check_plausible(head: &[u8], encoding: &'static Encoding) -> io::Result<()> {
+    if encoding.is_single_byte() && is_mostly_utf8(head) {
+        let reason = format!("the file is UTF-8, not {}; load it without --encoding", encoding.name());
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    }
+    Ok(())
+}
+
 /// Checks that the lines of `head` from `first_line` on are UTF-8. `head` may end within a character.
 pub fn check_utf8(head: &[u8], first_line: u64) -> Result<(), String> {
     let is_malformed = |text: &[u8]| std::str::from_utf8(text).is_err_and(|e| e.error_len().is_some());
     let mut lines = (1u64..).zip(head.split_inclusive(|byte| *byte == b'\n'));
     match lines.find(|&(line, text)| line >= first_line && is_malformed(text)) {
+        Some((line, _)) if is_mostly_utf8(head) => Err(format!(
+            "line {line} is not valid UTF-8, although most of the file is; correct it, or skip it with --max-errors"
+        )),
         Some((line, _)) => Err(format!("line {line} is not valid UTF-8; {HINT}")),
         None => Ok(()),
     }
@@ -172,5 +191,14 @@ mod tests {
             check_utf8(b"\xe4\nb\nZo\xeb\n", 2).is_err_and(|e| e.starts_with("line 3") && e.contains("--encoding"))
         );
         assert_eq!(check_utf8(b"a\nZo\xc3", 1), Ok(()));
+    }
+
+    #[test]
+    fn utf8_is_not_decoded_as_a_single_byte_encoding() {
+        let is_plausible = |head: &[u8]| check_plausible(head, encoding_rs::WINDOWS_1252).is_ok();
+        assert!(is_plausible(b"Zoe") && is_plausible(b"Zo\xeb") && is_plausible(b"\x84Fu\xdf\x93"));
+        let mixed = ["Zoë\nKöln\n€\n".as_bytes(), b"Zo\xeb\n".as_slice()].concat();
+        assert!(!is_plausible("Zoë".as_bytes()) && !is_plausible(&mixed));
+        assert!(check_utf8(&mixed, 1).is_err_and(|e| e.starts_with("line 4") && !e.contains("--encoding")));
     }
 }

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use encoding_rs::{Encoding, UTF_8};
 use flate2::read::MultiGzDecoder;
 
-use super::encoding::{Transcoder, detect};
+use super::encoding::{Transcoder, check_plausible, detect};
 
 /// Bytes by which a file is judged.
 const HEAD: usize = 64 << 10;
@@ -49,7 +49,10 @@ fn read(bytes: Input, encoding: Option<&'static Encoding>) -> io::Result<Text> {
     let (head, bytes) = peek(bytes)?;
     // UTF-8 needs no decoder: a malformed sequence rejects only its row.
     let text: Input = match detect(&head).or(encoding) {
-        Some(encoding) if encoding != UTF_8 => Box::new(Transcoder::new(bytes, encoding)),
+        Some(encoding) if encoding != UTF_8 => {
+            check_plausible(&head, encoding)?;
+            Box::new(Transcoder::new(bytes, encoding))
+        }
         _ => bytes,
     };
     let (mut head, mut text) = peek(text)?;
