@@ -3,6 +3,7 @@
 //! Invariant: nothing is guessed where two readings are possible. A header decides by the table's columns; else the caller says it.
 
 use super::encoding;
+use super::records::split_fields;
 
 /// A column of the table, as far as a load depends on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,6 +14,13 @@ pub struct TableColumn {
     pub data_type: String,
     /// Whether it takes NULL.
     pub nullable: bool,
+}
+
+impl TableColumn {
+    /// True if `name` differs from the column's name at most in ASCII case and surrounding blanks.
+    fn is_named(&self, name: &str) -> bool {
+        self.name == name || self.name.eq_ignore_ascii_case(name.trim())
+    }
 }
 
 /// What stands between fields, in files as people save them.
@@ -66,12 +74,14 @@ impl Layout {
         };
         let delimiter = given.delimiter.unwrap_or(delimiter);
         let (mut columns, mut loaded, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
-        for name in names {
-            let position = find_column(table, &name);
+        for name in &names {
+            // `_id` is an extra column if the file also has `id`.
+            let position = find_column(table, name)
+                .filter(|&i| table[i].is_named(name) || !names.iter().any(|other| table[i].is_named(other)));
             loaded.push(position.is_some());
             match position {
                 Some(position) => columns.push(table[position].clone()),
-                None => skipped.push(name),
+                None => skipped.push(name.clone()),
             }
         }
         if let Some(name) = skipped.first().filter(|_| !given.ignore_extra || columns.is_empty()) {
@@ -200,7 +210,7 @@ pub fn find_column(table: &[TableColumn], name: &str) -> Option<usize> {
         name.trim().chars().filter(|c| !matches!(c, ' ' | '\u{a0}' | '_' | '-' | '"')).flat_map(char::to_lowercase)
     }
     let exact = table.iter().position(|c| c.name == name);
-    exact.or_else(|| table.iter().position(|c| c.name.eq_ignore_ascii_case(name.trim()))).or_else(|| {
+    exact.or_else(|| table.iter().position(|c| c.is_named(name))).or_else(|| {
         let mut similar = (0..table.len()).filter(|&i| letters(&table[i].name).eq(letters(name)));
         let first = similar.next()?;
         similar.next().is_none().then_some(first)
@@ -213,7 +223,7 @@ fn fields(record: &[u8], delimiter: u8) -> Option<csv::ByteRecord> {
 }
 
 fn count_fields(record: &[u8], delimiter: u8) -> usize {
-    fields(record, delimiter).map_or(0, |fields| fields.len())
+    split_fields(record, delimiter).count()
 }
 
 fn ends_with(line: &[u8], delimiter: u8, times: usize) -> bool {
@@ -291,6 +301,8 @@ mod tests {
         assert_eq!(loaded(Some("id,name,\n"), "1,a,note\n"), Ok(vec![true, true, false]));
         assert_eq!(loaded(Some("id,name\n"), "1,Smith, Jo\n"), Ok(vec![true, true]));
         assert_eq!(loaded(None, "1,2,3,4,5,6\n"), Ok(vec![true, true, true, true, true, false]));
+        assert_eq!(loaded(Some("_id,ID,_name\n"), "x,1,a\n"), Ok(vec![false, true, true]));
+        assert_eq!(loaded(None, "1, \"a, b\", 3, 4, 5\n"), Ok(vec![true; 5]));
         assert!(loaded(Some("x,y\n"), "1,2\n").is_err());
     }
 
@@ -310,6 +322,7 @@ mod tests {
             ("1|a|||\n", "2|b|||\n", Some("2|b")),
             ("1|a|||\n", "2|b|c||\n", Some("2|b|c||")),
             ("1|a\n", "2|\n", Some("2|")),
+            (" \"1|1\"|\n", "2|\n", Some("2|")),
             ("1|a|x\n", "2|b|\n", Some("2|b|")),
             ("1|a\n", " \t\n", None),
             ("1|a\n", "||\n", None),

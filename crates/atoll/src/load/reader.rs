@@ -303,20 +303,21 @@ fn begin(
         null: &args.null,
         ignore_extra: args.ignore_extra,
     };
-    let suggest_skipping = |error: String| {
-        let line = header.as_ref().filter(|_| args.columns.is_empty()).map(|(line, _)| *line);
-        match line.and_then(|line| find_header(head, line, columns, delimiter).filter(|found| *found > line)) {
-            Some(found) => {
-                format!(
-                    "the header seems to be in line {found}; skip the lines above it with --skip-lines {}",
-                    found - 1
-                )
-            }
-            None => error,
-        }
-    };
     let header_text = header.as_ref().map(|(_, record)| record.as_slice());
-    let mut layout = Layout::new(header_text, columns, &given).map_err(suggest_skipping)?;
+    let layout = Layout::new(header_text, columns, &given);
+    // With --ignore-extra, a title such as `Name,Sales report` would pass for a header.
+    if (layout.is_err() || args.ignore_extra)
+        && args.columns.is_empty()
+        && let Some((line, text)) = &header
+        && !text.trim_ascii_end().contains(&b'\n')
+        && let Some(found) = find_header(head, *line, columns, delimiter).filter(|found| *found > *line)
+    {
+        let above = found - 1;
+        return Err(format!(
+            "the header seems to be in line {found}; skip the lines above it with --skip-lines {above}"
+        ));
+    }
+    let mut layout = layout?;
     *first = next(&|record: &[u8]| layout.row(record).is_some())?;
     if let Some((_, row)) = first {
         let is_told = delimiter.is_some() || (header.is_some() && args.columns.is_empty());

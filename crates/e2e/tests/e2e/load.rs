@@ -93,6 +93,7 @@ fn what_cannot_be_read_is_named() {
         ("unnamed.csv", b"1;a;2\n", &["--no-header"], "--delimiter ';'"),
         ("latin.csv", b"id,name\n1,Zo\xeb\n", &[], "--encoding"),
         ("utf8.csv", b"id,name\n1,Zo\xc3\xab\n", &["--encoding", "windows-1252"], "without --encoding"),
+        ("title.csv", b"Name,Sales\nid,name\n1,a\n", &["--ignore-extra"], "--skip-lines 1"),
         ("book.csv", b"PK\x03\x04\x14\0", &[], "Excel"),
         ("cut.json", b"[{\"id\": 1}, {\"id\": 2", &[], "cut off"),
         ("nan.csv", b"id,v\n1,NaN\n", &[], "NaN"),
