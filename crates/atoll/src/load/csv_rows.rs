@@ -83,13 +83,19 @@ impl CsvRows {
     fn may_need_conversion(&self, row: &[u8]) -> bool {
         let Some(&first) = self.kinds.first() else { return false };
         let (mut kind, mut field, mut quoted) = (first, 0usize, false);
+        let needs_marker = |kind: Kind| kind != Kind::Text && !self.rules.null.is_empty();
+        let mut is_empty = true;
         for &byte in row {
             if byte == self.layout.delimiter && !quoted {
+                if is_empty && needs_marker(kind) {
+                    return true;
+                }
                 field += 1;
                 let Some(&next) = self.kinds.get(field) else { return false };
-                kind = next;
+                (kind, is_empty) = (next, true);
                 continue;
             }
+            is_empty = false;
             match (kind, byte) {
                 (Kind::Text, b'"') => quoted = !quoted,
                 (_, b'"') | (Kind::Integer, b'.' | b'e' | b'E') | (Kind::Integer | Kind::Decimal, 0x80..=0xff) => {
@@ -98,7 +104,7 @@ impl CsvRows {
                 _ => {}
             }
         }
-        false
+        is_empty && needs_marker(kind)
     }
 
     fn convert_fields(&self, row: &[u8], out: &mut Vec<u8>) -> Result<(), BadRow> {
@@ -199,6 +205,14 @@ mod tests {
         assert_eq!(convert(&mut rows, "\"a,b\",1.0,\u{2212}2.50"), "\"a,b\",\"1\",\"-2.50\"");
         assert_eq!(convert(&mut rows, "\"\",\"\",\"\""), "\"\",,");
         assert_eq!(convert(&mut rows, "a,1.000,1"), "invalid input syntax for type integer: \"1.000\"");
+    }
+
+    #[test]
+    fn empty_numbers_get_the_null_marker() {
+        let mut rows = rows("id,name,price\n", ValueRules { null: "n/a".into(), ..ValueRules::default() });
+        for (row, result) in [(",,1", "n/a,,1"), ("1,a,", "1,a,n/a"), ("1,,n/a", "1,,n/a")] {
+            assert_eq!(convert(&mut rows, row), result);
+        }
     }
 
     #[test]

@@ -87,6 +87,8 @@ impl ValueRules {
             Kind::Text => Ok(None),
             // `null` is valid JSON.
             Kind::Json if text == "null" => Ok(None),
+            // A file with a marker such as `n/a` often has empty cells too.
+            _ if text.is_empty() => Ok(Some(Replacement::Null)),
             // Some programs quote every field. A quoted marker such as "-999" is a valid value and stays one.
             _ if text == self.null && is_placeholder(text) => Ok(Some(Replacement::Null)),
             Kind::Json | Kind::Typed => Ok(None),
@@ -151,6 +153,13 @@ mod tests {
             let replacement = rules.replacement(Kind::of(data_type), data_type, null);
             assert_eq!(replacement, Ok(is_null.then_some(Replacement::Null)), "{data_type} {null:?}");
         }
+    }
+
+    #[test]
+    fn an_empty_value_is_null_with_any_marker() {
+        let rules = ValueRules { null: "n/a".into(), ..ValueRules::default() };
+        assert_eq!(rules.replacement(Kind::Typed, "date", ""), Ok(Some(Replacement::Null)));
+        assert_eq!(rules.replacement(Kind::Text, "text", ""), Ok(None));
     }
 
     #[test]
