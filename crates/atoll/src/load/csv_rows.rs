@@ -44,6 +44,9 @@ impl CsvRows {
             self.sample -= 1;
             self.padded_line = self.is_padded(row).then_some(line);
         }
+        if memchr(b'\n', row).is_some() {
+            self.check_line_breaks(row)?;
+        }
         let start = out.len();
         if self.converts_all || self.may_need_conversion(row) {
             self.convert_fields(row, out)?;
@@ -138,20 +141,21 @@ impl CsvRows {
         Ok(())
     }
 
+    /// Rejects stray quotes, as in `5" disk`. COPY would read the rows between two of them as one value.
+    fn check_line_breaks(&self, row: &[u8]) -> Result<(), BadRow> {
+        let is_joined = |field: &[u8]| field.contains(&b'\n') && !field.trim_ascii_start().starts_with(b"\"");
+        match split_fields(row, self.layout.delimiter).position(is_joined) {
+            Some(i) => Err(BadRow::malformed(format!("a quote within unquoted field {} joins several lines", i + 1))),
+            None => Ok(()),
+        }
+    }
+
     /// Checks the quotes and the number of fields. The server cannot, because it does not see skipped fields.
     fn check_structure(&self, row: &[u8]) -> Result<(), BadRow> {
         if !memchr_iter(b'"', row).count().is_multiple_of(2) {
             return Err(BadRow::malformed("unterminated CSV quoted field"));
         }
-        let mut count = 0usize;
-        for field in split_fields(row, self.layout.delimiter) {
-            let is_skipped = self.layout.loaded.get(count) == Some(&false);
-            count += 1;
-            // Two stray quotes, as in `5" disk`, would hide the rows between them in a skipped field.
-            if is_skipped && memchr(b'\n', field).is_some() && !field.trim_ascii_start().starts_with(b"\"") {
-                return Err(BadRow::malformed(format!("a quote within unquoted field {count} joins several lines")));
-            }
-        }
+        let count = split_fields(row, self.layout.delimiter).count();
         let expected = self.layout.loaded.len();
         if count > expected {
             return Err(BadRow::malformed(EXTRA_DATA));
@@ -235,6 +239,14 @@ mod tests {
         assert_eq!(kept.warning(), None);
         assert_eq!(convert(&mut kept, "1, a, 2"), "1, a, 2");
         assert!(kept.warning().is_some_and(|warning| warning.contains("--trim")));
+    }
+
+    #[test]
+    fn stray_quotes_do_not_merge_rows() {
+        let mut rows = rows("id,name\n", ValueRules::default());
+        assert_eq!(convert(&mut rows, "1,\"a\nb\""), "1,\"a\nb\"");
+        let merged = convert(&mut rows, "1,5\" disk\n2,3\" disk");
+        assert_eq!(merged, "a quote within unquoted field 2 joins several lines");
     }
 
     #[test]
