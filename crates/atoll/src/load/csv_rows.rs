@@ -5,10 +5,11 @@
 use memchr::{memchr, memchr_iter};
 
 use super::layout::Layout;
+use super::numbers::PointCheck;
 use super::records::split_fields;
 use super::values::{BadRow, EXTRA_DATA, Kind, Replacement, ValueRules};
 
-/// The number of rows that are examined for blanks after the delimiters.
+/// The number of rows that are examined for warnings.
 const SAMPLE_ROWS: usize = 100;
 
 /// Converts the rows of one CSV file.
@@ -20,10 +21,11 @@ pub struct CsvRows {
     kinds: Vec<Kind>,
     /// True if the flags may change any row.
     converts_all: bool,
-    /// The number of rows that remain to be examined for blanks.
+    /// The number of rows that remain to be examined for warnings.
     sample: usize,
     /// The first line that has blanks after its delimiters.
     padded_line: Option<u64>,
+    points: PointCheck,
 }
 
 impl CsvRows {
@@ -34,15 +36,15 @@ impl CsvRows {
             kinds.pop();
         }
         let converts_all = rules.trim || !rules.numbers.is_default() || layout.loaded.contains(&false);
-        let sample = if rules.trim { 0 } else { SAMPLE_ROWS };
-        Self { layout, rules, kinds, converts_all, sample, padded_line: None }
+        let points = PointCheck::default();
+        Self { layout, rules, kinds, converts_all, sample: SAMPLE_ROWS, padded_line: None, points }
     }
 
     /// Appends the converted row to `out`, without a line end. After an error, `out` may contain a part of it.
     pub fn convert(&mut self, line: u64, row: &[u8], out: &mut Vec<u8>) -> Result<(), BadRow> {
-        if self.sample > 0 && self.padded_line.is_none() {
+        if self.sample > 0 {
             self.sample -= 1;
-            self.padded_line = self.is_padded(row).then_some(line);
+            self.examine(line, row);
         }
         if memchr(b'\n', row).is_some() {
             self.check_line_breaks(row)?;
@@ -60,10 +62,32 @@ impl CsvRows {
         Ok(())
     }
 
-    /// Returns a warning if text was read with blanks that are probably not part of it.
-    pub fn warning(&self) -> Option<String> {
-        let line = self.padded_line?;
-        Some(format!("line {line} has blanks after its delimiters, and text values keep them; --trim removes them"))
+    /// Returns warnings about values that may have been misread.
+    pub fn warnings(&self) -> Vec<String> {
+        let padding = self.padded_line.map(|line| {
+            format!("line {line} has blanks after its delimiters, and text values keep them; --trim removes them")
+        });
+        padding.into_iter().chain(self.points.warning()).collect()
+    }
+
+    /// Collects the evidence for [`Self::warnings`].
+    fn examine(&mut self, line: u64, row: &[u8]) {
+        if !self.rules.trim && self.padded_line.is_none() && self.is_padded(row) {
+            self.padded_line = Some(line);
+        }
+        // Spreadsheets write semicolons where the decimal separator is a comma.
+        if self.layout.delimiter != b';' || !self.rules.numbers.is_default() {
+            return;
+        }
+        let fields = split_fields(row, b';').zip(&self.layout.loaded);
+        let fields = fields.filter_map(|(field, &is_loaded)| is_loaded.then_some(field));
+        for (field, &kind) in fields.zip(&self.kinds) {
+            if kind == Kind::Decimal
+                && let Ok(text) = std::str::from_utf8(unquote(field))
+            {
+                self.points.observe(line, text.trim_ascii());
+            }
+        }
     }
 
     /// True if every unquoted value after a delimiter starts with a blank, and one of them is text.
@@ -233,12 +257,21 @@ mod tests {
     fn blanks_are_trimmed_or_reported() {
         let mut trimmed = rows("id, name, price\n", ValueRules { trim: true, ..ValueRules::default() });
         assert_eq!(convert(&mut trimmed, " 1 , \" a, b\" , "), "1,\" a, b\",");
-        assert_eq!(trimmed.warning(), None);
+        assert!(trimmed.warnings().is_empty());
         let mut kept = rows("id, name, price\n", ValueRules::default());
         assert_eq!(convert(&mut kept, "1, a,2"), "1, a,2");
-        assert_eq!(kept.warning(), None);
+        assert!(kept.warnings().is_empty());
         assert_eq!(convert(&mut kept, "1, a, 2"), "1, a, 2");
-        assert!(kept.warning().is_some_and(|warning| warning.contains("--trim")));
+        assert!(kept.warnings().concat().contains("--trim"));
+    }
+
+    #[test]
+    fn points_that_may_group_thousands_are_reported() {
+        let mut rows = rows("id;name;price\n", ValueRules::default());
+        for (row, warns) in [("1;1.234;12", false), ("2;a;1.234", true), ("3;a;1.234,5", true), ("4;a;1.5", false)] {
+            assert_eq!(convert(&mut rows, row), row);
+            assert_eq!(rows.warnings().concat().contains("--thousands point"), warns, "{row}");
+        }
     }
 
     #[test]

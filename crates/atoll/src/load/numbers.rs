@@ -145,6 +145,38 @@ fn is_grouped_by_points(text: &str) -> bool {
     text.contains('.') && !text.contains(['e', 'E']) && format.parse(text).is_some()
 }
 
+/// Detects a file whose points may be thousands separators although they were read as decimal points.
+#[derive(Default)]
+pub struct PointCheck {
+    /// The first value like `1.234`, and its line.
+    ambiguous: Option<(u64, String)>,
+    /// True once a value like `1.5` has shown that the point is a decimal point.
+    is_decimal_point: bool,
+}
+
+impl PointCheck {
+    /// Examines a value of a column that allows fractions.
+    pub fn observe(&mut self, line: u64, text: &str) {
+        if !text.contains('.') || NumberFormat::default().parse(text).is_none() {
+            return;
+        }
+        if !is_grouped_by_points(text) {
+            self.is_decimal_point = true;
+        } else if self.ambiguous.is_none() {
+            self.ambiguous = Some((line, text.to_owned()));
+        }
+    }
+
+    /// Returns a warning if every value with a point was ambiguous.
+    pub fn warning(&self) -> Option<String> {
+        let (line, text) = self.ambiguous.as_ref().filter(|_| !self.is_decimal_point)?;
+        Some(format!(
+            "\"{text}\" in line {line} is ambiguous and was read with a decimal point; \
+             specify --decimal point or --thousands point"
+        ))
+    }
+}
+
 /// Converts a JSON number such as `1.0` or `1e3` for an integer column. JSON's syntax leaves no ambiguity.
 pub fn json_integer(text: &str) -> Option<String> {
     if text.contains(['.', 'e', 'E']) { NumberFormat::default().parse(text)?.to_integer() } else { None }

@@ -61,13 +61,13 @@ enum Converter {
 impl Converter {
     fn warnings(&self) -> Vec<String> {
         let quote = |name: &String| format!("\"{name}\"");
-        let (skipped, padding): (Vec<String>, Option<String>) = match self {
-            Self::Csv(rows) => (rows.layout.skipped.iter().map(quote).collect(), rows.warning()),
-            Self::Json(rows) => (rows.skipped.iter().map(quote).collect(), None),
+        let (skipped, others): (Vec<String>, Vec<String>) = match self {
+            Self::Csv(rows) => (rows.layout.skipped.iter().map(quote).collect(), rows.warnings()),
+            Self::Json(rows) => (rows.skipped.iter().map(quote).collect(), Vec::new()),
         };
         // The list reveals a misspelled name, whose column would otherwise stay empty unnoticed.
         let skipped = (!skipped.is_empty()).then(|| format!("skipped extra columns: {}", skipped.join(", ")));
-        skipped.into_iter().chain(padding).collect()
+        skipped.into_iter().chain(others).collect()
     }
 }
 
