@@ -26,5 +26,5 @@ CREATE TABLE popular_daily PARTITION OF popular_rank FOR VALUES IN ('daily') TAB
 -- longer ranks: weekly and monthly ones at the other
 CREATE TABLE popular_longer PARTITION OF popular_rank FOR VALUES IN ('weekly', 'monthly') TABLESPACE hongkong;
 
--- ranks: computed
+-- ranking: computes the ranks
 REFRESH MATERIALIZED VIEW popular_rank;
