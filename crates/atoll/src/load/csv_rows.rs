@@ -5,10 +5,11 @@
 use memchr::{memchr, memchr_iter};
 
 use super::layout::Layout;
+use super::numbers::PointCheck;
 use super::records::split_fields;
 use super::values::{BadRow, EXTRA_DATA, Kind, Replacement, ValueRules};
 
-/// The number of rows that are examined for blanks after the delimiters.
+/// The number of rows that are examined for warnings.
 const SAMPLE_ROWS: usize = 100;
 
 /// Converts the rows of one CSV file.
@@ -20,10 +21,11 @@ pub struct CsvRows {
     kinds: Vec<Kind>,
     /// True if the flags may change any row.
     converts_all: bool,
-    /// The number of rows that remain to be examined for blanks.
+    /// The number of rows that remain to be examined for warnings.
     sample: usize,
     /// The first line that has blanks after its delimiters.
     padded_line: Option<u64>,
+    points: PointCheck,
 }
 
 impl CsvRows {
@@ -34,15 +36,18 @@ impl CsvRows {
             kinds.pop();
         }
         let converts_all = rules.trim || !rules.numbers.is_default() || layout.loaded.contains(&false);
-        let sample = if rules.trim { 0 } else { SAMPLE_ROWS };
-        Self { layout, rules, kinds, converts_all, sample, padded_line: None }
+        let points = PointCheck::default();
+        Self { layout, rules, kinds, converts_all, sample: SAMPLE_ROWS, padded_line: None, points }
     }
 
     /// Appends the converted row to `out`, without a line end. After an error, `out` may contain a part of it.
     pub fn convert(&mut self, line: u64, row: &[u8], out: &mut Vec<u8>) -> Result<(), BadRow> {
-        if self.sample > 0 && self.padded_line.is_none() {
+        if self.sample > 0 {
             self.sample -= 1;
-            self.padded_line = self.is_padded(row).then_some(line);
+            self.examine(line, row);
+        }
+        if memchr(b'\n', row).is_some() {
+            self.check_line_breaks(row)?;
         }
         let start = out.len();
         if self.converts_all || self.may_need_conversion(row) {
@@ -57,10 +62,32 @@ impl CsvRows {
         Ok(())
     }
 
-    /// Returns a warning if text was read with blanks that are probably not part of it.
-    pub fn warning(&self) -> Option<String> {
-        let line = self.padded_line?;
-        Some(format!("line {line} has blanks after its delimiters, and text values keep them; --trim removes them"))
+    /// Returns warnings about values that may have been misread.
+    pub fn warnings(&self) -> Vec<String> {
+        let padding = self.padded_line.map(|line| {
+            format!("line {line} has blanks after its delimiters, and text values keep them; --trim removes them")
+        });
+        padding.into_iter().chain(self.points.warning()).collect()
+    }
+
+    /// Collects the evidence for [`Self::warnings`].
+    fn examine(&mut self, line: u64, row: &[u8]) {
+        if !self.rules.trim && self.padded_line.is_none() && self.is_padded(row) {
+            self.padded_line = Some(line);
+        }
+        // Spreadsheets write semicolons where the decimal separator is a comma.
+        if self.layout.delimiter != b';' || !self.rules.numbers.is_default() {
+            return;
+        }
+        let fields = split_fields(row, b';').zip(&self.layout.loaded);
+        let fields = fields.filter_map(|(field, &is_loaded)| is_loaded.then_some(field));
+        for (field, &kind) in fields.zip(&self.kinds) {
+            if kind == Kind::Decimal
+                && let Ok(text) = std::str::from_utf8(unquote(field))
+            {
+                self.points.observe(line, text.trim_ascii());
+            }
+        }
     }
 
     /// True if every unquoted value after a delimiter starts with a blank, and one of them is text.
@@ -83,13 +110,19 @@ impl CsvRows {
     fn may_need_conversion(&self, row: &[u8]) -> bool {
         let Some(&first) = self.kinds.first() else { return false };
         let (mut kind, mut field, mut quoted) = (first, 0usize, false);
+        let needs_marker = |kind: Kind| kind != Kind::Text && !self.rules.null.is_empty();
+        let mut is_empty = true;
         for &byte in row {
             if byte == self.layout.delimiter && !quoted {
+                if is_empty && needs_marker(kind) {
+                    return true;
+                }
                 field += 1;
                 let Some(&next) = self.kinds.get(field) else { return false };
-                kind = next;
+                (kind, is_empty) = (next, true);
                 continue;
             }
+            is_empty = false;
             match (kind, byte) {
                 (Kind::Text, b'"') => quoted = !quoted,
                 (_, b'"') | (Kind::Integer, b'.' | b'e' | b'E') | (Kind::Integer | Kind::Decimal, 0x80..=0xff) => {
@@ -98,7 +131,7 @@ impl CsvRows {
                 _ => {}
             }
         }
-        false
+        is_empty && needs_marker(kind)
     }
 
     fn convert_fields(&self, row: &[u8], out: &mut Vec<u8>) -> Result<(), BadRow> {
@@ -132,20 +165,21 @@ impl CsvRows {
         Ok(())
     }
 
+    /// Rejects stray quotes, as in `5" disk`. COPY would read the rows between two of them as one value.
+    fn check_line_breaks(&self, row: &[u8]) -> Result<(), BadRow> {
+        let is_joined = |field: &[u8]| field.contains(&b'\n') && !field.trim_ascii_start().starts_with(b"\"");
+        match split_fields(row, self.layout.delimiter).position(is_joined) {
+            Some(i) => Err(BadRow::malformed(format!("a quote within unquoted field {} joins several lines", i + 1))),
+            None => Ok(()),
+        }
+    }
+
     /// Checks the quotes and the number of fields. The server cannot, because it does not see skipped fields.
     fn check_structure(&self, row: &[u8]) -> Result<(), BadRow> {
         if !memchr_iter(b'"', row).count().is_multiple_of(2) {
             return Err(BadRow::malformed("unterminated CSV quoted field"));
         }
-        let mut count = 0usize;
-        for field in split_fields(row, self.layout.delimiter) {
-            let is_skipped = self.layout.loaded.get(count) == Some(&false);
-            count += 1;
-            // Two stray quotes, as in `5" disk`, would hide the rows between them in a skipped field.
-            if is_skipped && memchr(b'\n', field).is_some() && !field.trim_ascii_start().starts_with(b"\"") {
-                return Err(BadRow::malformed(format!("a quote within unquoted field {count} joins several lines")));
-            }
-        }
+        let count = split_fields(row, self.layout.delimiter).count();
         let expected = self.layout.loaded.len();
         if count > expected {
             return Err(BadRow::malformed(EXTRA_DATA));
@@ -202,6 +236,14 @@ mod tests {
     }
 
     #[test]
+    fn empty_numbers_get_the_null_marker() {
+        let mut rows = rows("id,name,price\n", ValueRules { null: "n/a".into(), ..ValueRules::default() });
+        for (row, result) in [(",,1", "n/a,,1"), ("1,a,", "1,a,n/a"), ("1,,n/a", "1,,n/a")] {
+            assert_eq!(convert(&mut rows, row), result);
+        }
+    }
+
+    #[test]
     fn decimal_commas_apply_to_number_columns_only() {
         let numbers = NumberFormat::new(Some(DecimalSeparator::Comma), None).expect("valid flags");
         let mut rows = rows("id;name;price\n", ValueRules { numbers, ..ValueRules::default() });
@@ -215,12 +257,29 @@ mod tests {
     fn blanks_are_trimmed_or_reported() {
         let mut trimmed = rows("id, name, price\n", ValueRules { trim: true, ..ValueRules::default() });
         assert_eq!(convert(&mut trimmed, " 1 , \" a, b\" , "), "1,\" a, b\",");
-        assert_eq!(trimmed.warning(), None);
+        assert!(trimmed.warnings().is_empty());
         let mut kept = rows("id, name, price\n", ValueRules::default());
         assert_eq!(convert(&mut kept, "1, a,2"), "1, a,2");
-        assert_eq!(kept.warning(), None);
+        assert!(kept.warnings().is_empty());
         assert_eq!(convert(&mut kept, "1, a, 2"), "1, a, 2");
-        assert!(kept.warning().is_some_and(|warning| warning.contains("--trim")));
+        assert!(kept.warnings().concat().contains("--trim"));
+    }
+
+    #[test]
+    fn points_that_may_group_thousands_are_reported() {
+        let mut rows = rows("id;name;price\n", ValueRules::default());
+        for (row, warns) in [("1;1.234;12", false), ("2;a;1.234", true), ("3;a;1.234,5", true), ("4;a;1.5", false)] {
+            assert_eq!(convert(&mut rows, row), row);
+            assert_eq!(rows.warnings().concat().contains("--thousands point"), warns, "{row}");
+        }
+    }
+
+    #[test]
+    fn stray_quotes_do_not_merge_rows() {
+        let mut rows = rows("id,name\n", ValueRules::default());
+        assert_eq!(convert(&mut rows, "1,\"a\nb\""), "1,\"a\nb\"");
+        let merged = convert(&mut rows, "1,5\" disk\n2,3\" disk");
+        assert_eq!(merged, "a quote within unquoted field 2 joins several lines");
     }
 
     #[test]

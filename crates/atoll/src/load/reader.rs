@@ -61,13 +61,13 @@ enum Converter {
 impl Converter {
     fn warnings(&self) -> Vec<String> {
         let quote = |name: &String| format!("\"{name}\"");
-        let (skipped, padding): (Vec<String>, Option<String>) = match self {
-            Self::Csv(rows) => (rows.layout.skipped.iter().map(quote).collect(), rows.warning()),
-            Self::Json(rows) => (rows.skipped.iter().map(quote).collect(), None),
+        let (skipped, others): (Vec<String>, Vec<String>) = match self {
+            Self::Csv(rows) => (rows.layout.skipped.iter().map(quote).collect(), rows.warnings()),
+            Self::Json(rows) => (rows.skipped.iter().map(quote).collect(), Vec::new()),
         };
         // The list reveals a misspelled name, whose column would otherwise stay empty unnoticed.
         let skipped = (!skipped.is_empty()).then(|| format!("skipped extra columns: {}", skipped.join(", ")));
-        skipped.into_iter().chain(padding).collect()
+        skipped.into_iter().chain(others).collect()
     }
 }
 
@@ -303,20 +303,21 @@ fn begin(
         null: &args.null,
         ignore_extra: args.ignore_extra,
     };
-    let suggest_skipping = |error: String| {
-        let line = header.as_ref().filter(|_| args.columns.is_empty()).map(|(line, _)| *line);
-        match line.and_then(|line| find_header(head, line, columns, delimiter).filter(|found| *found > line)) {
-            Some(found) => {
-                format!(
-                    "the header seems to be in line {found}; skip the lines above it with --skip-lines {}",
-                    found - 1
-                )
-            }
-            None => error,
-        }
-    };
     let header_text = header.as_ref().map(|(_, record)| record.as_slice());
-    let mut layout = Layout::new(header_text, columns, &given).map_err(suggest_skipping)?;
+    let layout = Layout::new(header_text, columns, &given);
+    // With --ignore-extra, a title such as `Name,Sales report` would pass for a header.
+    if (layout.is_err() || args.ignore_extra)
+        && args.columns.is_empty()
+        && let Some((line, text)) = &header
+        && !text.trim_ascii_end().contains(&b'\n')
+        && let Some(found) = find_header(head, *line, columns, delimiter).filter(|found| *found > *line)
+    {
+        let above = found - 1;
+        return Err(format!(
+            "the header seems to be in line {found}; skip the lines above it with --skip-lines {above}"
+        ));
+    }
+    let mut layout = layout?;
     *first = next(&|record: &[u8]| layout.row(record).is_some())?;
     if let Some((_, row)) = first {
         let is_told = delimiter.is_some() || (header.is_some() && args.columns.is_empty());
