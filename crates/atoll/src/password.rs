@@ -30,8 +30,20 @@ pub fn in_file(bytes: &[u8]) -> Result<String> {
     line.map(str::to_owned).ok_or_else(none)
 }
 
+/// Sets the first password in the background, if there is one. The result is true until that is done.
+pub fn set_in_background(database: watch::Receiver<Availability>, password: Option<String>) -> watch::Receiver<bool> {
+    let (pending, is_pending) = watch::channel(password.is_some());
+    if let Some(password) = password {
+        tokio::spawn(async move {
+            give(database, password).await;
+            pending.send_replace(false);
+        });
+    }
+    is_pending
+}
+
 /// Gives the user `atoll` this password as soon as the database can be used, if nobody has one then.
-pub async fn give(mut database: watch::Receiver<Availability>, password: String) {
+async fn give(mut database: watch::Receiver<Availability>, password: String) {
     let mut is_told = false;
     loop {
         // An error means that this process ends.

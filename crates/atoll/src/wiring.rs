@@ -220,12 +220,10 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
             let sites = Sites(embedded.clone(), Replicator::new(embedded, None), directory);
             let node = Node::open(Box::new(sites)).await?;
             let database = atoll_front::always(Arc::new(sql_engine(node.clone(), workspace(config)?, config)));
-            let first = first_password(config)?;
+            let (first, front) = (first_password(config)?, front(config)?);
+            let password_pending = password::set_in_background(database.clone(), first);
             let process = Arc::new(Alone { node: node.clone(), clock: Clock::new(store.clone()) });
-            let front = atoll_front::serve(front(config)?, database.clone(), process).await?;
-            if let Some(password) = first {
-                tokio::spawn(password::give(database, password));
-            }
+            let front = atoll_front::serve(FrontConfig { password_pending, ..front }, database, process).await?;
             (Runs::Alone(node), front)
         }
     };

@@ -42,6 +42,8 @@ pub fn always(database: Arc<dyn Database>) -> watch::Receiver<Availability> {
 #[derive(Clone)]
 pub(crate) struct Access {
     database: watch::Receiver<Availability>,
+    /// See [`crate::FrontConfig::password_pending`].
+    password_pending: watch::Receiver<bool>,
     patience: Duration,
     shutdown: CancellationToken,
 }
@@ -50,20 +52,33 @@ impl Access {
     /// With this much time for a client to wait in.
     pub(crate) fn new(
         database: watch::Receiver<Availability>,
+        password_pending: watch::Receiver<bool>,
         patience: Duration,
         shutdown: CancellationToken,
     ) -> Self {
-        Access { database, patience, shutdown }
+        Access { database, password_pending, patience, shutdown }
+    }
+
+    /// The database as clients see it. Until it has its first password, local clients could log in without one.
+    fn availability(&self) -> Availability {
+        let is_pending = *self.password_pending.borrow();
+        let database = self.database.borrow().clone()?;
+        if is_pending && !database.has_password() {
+            let error = Error::new(ErrorKind::CannotConnectNow, "the server has not set its first password yet")
+                .hint("Try again. If this persists, the server's log shows the cause.");
+            return Err(Unavailable::ForNow(error));
+        }
+        Ok(database)
     }
 
     /// Whether nobody has to wait.
     pub(crate) fn is_open(&self) -> bool {
-        self.database.borrow().is_ok()
+        self.availability().is_ok()
     }
 
     /// The database, if it can be used without waiting.
     pub(crate) fn current(&self) -> Option<Arc<dyn Database>> {
-        self.database.borrow().as_ref().ok().cloned()
+        self.availability().ok()
     }
 
     /// Whether statements are answered at this moment.
@@ -74,7 +89,7 @@ impl Access {
         if self.shutdown.is_cancelled() {
             return Err(shutting_down());
         }
-        self.database.borrow().as_ref().map(|_| ()).map_err(|why| why.clone().into())
+        self.availability().map(drop).map_err(Error::from)
     }
 
     /// Resolves when this process ends.
@@ -103,19 +118,26 @@ impl Access {
     /// # Errors
     /// Why it cannot, when the time is up or it is in vain to wait; `AdminShutdown`.
     pub(crate) async fn open(&self) -> Result<Arc<dyn Database>> {
-        let mut database = self.database.clone();
+        let (mut database, mut password_pending) = (self.database.clone(), self.password_pending.clone());
         let deadline = Instant::now() + self.patience;
         loop {
-            let error = match &*database.borrow_and_update() {
-                Ok(database) => return Ok(database.clone()),
-                Err(Unavailable::ForLong(error)) => return Err(error.clone()),
-                Err(Unavailable::ForNow(error)) => error.clone(),
+            let error = match self.availability() {
+                Ok(database) => return Ok(database),
+                Err(Unavailable::ForLong(error)) => return Err(error),
+                Err(Unavailable::ForNow(error)) => error,
+            };
+            let changed = async {
+                tokio::select! {
+                    Ok(()) = database.changed() => true,
+                    Ok(()) = password_pending.changed() => true,
+                    // Both senders are gone, so nothing will change.
+                    else => false,
+                }
             };
             tokio::select! {
                 biased;
                 () = self.shutdown.cancelled() => return Err(shutting_down()),
-                // Where nobody is left to tell of a change, there is none.
-                changed = timeout_at(deadline, database.changed()) => if !matches!(changed, Ok(Ok(()))) { return Err(error) },
+                changed = timeout_at(deadline, changed) => if !matches!(changed, Ok(true)) { return Err(error) },
             }
         }
     }

@@ -4,6 +4,7 @@ use crate::http::CorsOrigin;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio_rustls::rustls;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -30,6 +31,8 @@ pub struct FrontConfig {
     pub database: String,
     /// Somebody has a password, as is known before the database can be used. As long as nobody has one, nothing listens beyond loopback.
     pub is_guarded: bool,
+    /// True while the server is setting its first password. Meanwhile, clients wait unless a role has a password.
+    pub password_pending: watch::Receiver<bool>,
 }
 
 impl Default for FrontConfig {
@@ -44,6 +47,7 @@ impl Default for FrontConfig {
             default_user: "atoll".to_string(),
             database: "atoll".to_string(),
             is_guarded: false,
+            password_pending: watch::channel(false).1,
         }
     }
 }

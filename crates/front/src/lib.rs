@@ -100,7 +100,8 @@ pub async fn serve(
         None => scram::random().map_err(|e| Error::internal(e.to_string()))?,
     };
     let shutdown = CancellationToken::new();
-    let access = Access::new(database.clone(), config.limits.access_timeout, shutdown.clone());
+    let access =
+        Access::new(database.clone(), config.password_pending.clone(), config.limits.access_timeout, shutdown.clone());
     let sql_entrance = Entrance::open(config.sql_addr, "SQL", access.clone(), config.is_guarded)?;
     if config.http_addrs.is_empty() {
         return Err(Error::new(ErrorKind::InvalidParameterValue, "HTTP needs an address"));

@@ -90,14 +90,12 @@ pub async fn start(config: &ServeConfig, me: NodeId, store: Arc<Store>) -> Resul
     // Clients beyond loopback are let in before this node takes part again, also when it cannot.
     let is_guarded = match member.process.terms.get() {
         Some(terms) => has_password(|key| terms.consensus.value(key)),
-        // Probes have to reach a node that waits. Remote clients are rejected until the password is set.
+        // Probes have to reach a node that waits. No client can log in until the password is set.
         None => member.had_password || first.is_some(),
     };
-    let front = FrontConfig { is_guarded, ..wiring::front(config)? };
-    let front = atoll_front::serve(front, place.clone(), member.process.clone()).await?;
-    if let Some(password) = first {
-        tokio::spawn(password::give(place, password));
-    }
+    let password_pending = password::set_in_background(place.clone(), first);
+    let front = FrontConfig { is_guarded, password_pending, ..wiring::front(config)? };
+    let front = atoll_front::serve(front, place, member.process.clone()).await?;
     Ok((member, front))
 }
 

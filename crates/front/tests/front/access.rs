@@ -139,6 +139,36 @@ async fn nobody_waits_in_vain() -> TestResult {
 }
 
 #[tokio::test]
+async fn no_client_logs_in_before_the_first_password_is_set() -> TestResult {
+    let fake = Fake::new();
+    let password = std::mem::take(&mut *fake.alice.lock());
+    let (pending, password_pending) = watch::channel(true);
+    let config = FrontConfig {
+        sql_addr: "127.0.0.1:0".parse()?,
+        http_addrs: vec!["127.0.0.1:0".parse()?],
+        password_pending,
+        ..FrontConfig::default()
+    };
+    // As for a standalone server, the database's own channel is closed.
+    let database = atoll_front::always(Arc::new(FakeDatabase(fake.clone())));
+    let handle = serve(config, database, Arc::new(Nothing)).await?;
+    let (status, why) = request(handle.http_addr(), "GET", "/ready", &[], "").await;
+    assert!(status == 503 && why.contains("first password"), "{why}");
+
+    let url = format!("host=127.0.0.1 port={} dbname=atoll user=atoll", handle.sql_addr().port());
+    let mut login = std::pin::pin!(tokio_postgres::connect(&url, NoTls));
+    assert!(tokio::time::timeout(Duration::from_millis(200), &mut login).await.is_err(), "the client has to wait");
+    *fake.alice.lock() = password;
+    pending.send_replace(false);
+    drop(login.await?);
+
+    // A password that is removed later does not lock clients out.
+    fake.alice.lock().clear();
+    assert_eq!(request(handle.http_addr(), "GET", "/ready", &[], "").await.0, 200);
+    Ok(())
+}
+
+#[tokio::test]
 async fn nothing_listens_beyond_loopback_until_somebody_has_a_password() -> TestResult {
     let fake = Fake::new();
     let password = std::mem::take(&mut *fake.alice.lock());
