@@ -7,7 +7,7 @@
 //! Invariant: a step spreads a table better, or the bytes where that leaves all tables as well spread as they are, or makes a node emptier; so there is a last
 //! one.
 
-use super::{aside, move_fragment};
+use super::{PERIOD, aside, cancel_move, move_fragment};
 use crate::groups;
 use crate::node::Node;
 use crate::term::Question;
@@ -140,6 +140,9 @@ async fn run(node: &Arc<Node>, order: RebalanceOrder, lost: Option<NodeId>) -> R
         let unit = &units[unit];
         let target = sites_at(&catalog, to).next().ok_or_else(|| no_site(to))?;
         tracing::info!(fragment = unit.fragment, %from, %to, "moving a fragment to another node");
+        // Only a leaderless table's move waits for the replica that it replaces.
+        let is_leaderless = catalog.fragment_named(Some(&unit.table), &unit.fragment)?.0.leaderless().is_some();
+        let needs_source = is_leaderless && order.leaving.is_some() && lost.is_none();
         let order = MoveOrder {
             table: unit.table.clone(),
             fragment: unit.fragment.clone(),
@@ -147,7 +150,17 @@ async fn run(node: &Arc<Node>, order: RebalanceOrder, lost: Option<NodeId>) -> R
             to: target.name.clone(),
             wait: true,
         };
-        move_fragment(node, order).await?;
+        tokio::select! {
+            biased;
+            moved = move_fragment(node, order) => moved?,
+            // The node may hold writes that no other has, so giving it up takes another statement.
+            down = wait_until_down(node, from), if needs_source => {
+                if let Err(error) = cancel_move(node, &unit.table, &unit.fragment).await {
+                    tracing::warn!(fragment = unit.fragment, %error, "could not cancel a move from a lost node");
+                }
+                return Err(down);
+            }
+        }
     }
     if let Some(leaving) = order.leaving {
         groups::replace_members(node, leaving).await?;
@@ -155,6 +168,17 @@ async fn run(node: &Arc<Node>, order: RebalanceOrder, lost: Option<NodeId>) -> R
     match order.leaving.filter(|_| order.remove) {
         Some(leaving) => remove(node, leaving).await,
         None => Ok(()),
+    }
+}
+
+/// Waits until a node that is being emptied is down, and returns the error that reports it.
+async fn wait_until_down(node: &Node, leaving: NodeId) -> Error {
+    loop {
+        let known = node.nodes();
+        if let (Ok(true), Err(error)) = (is_lost(&known, leaving, true), is_lost(&known, leaving, false)) {
+            return error;
+        }
+        tokio::time::sleep(PERIOD).await;
     }
 }
 

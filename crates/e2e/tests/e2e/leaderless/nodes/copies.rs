@@ -1,7 +1,7 @@
 //! Copies that are new, and a copy that has forgotten what it wrote.
 
 use super::workers::Adder;
-use super::{Bed, NODES};
+use super::{Bed, NODES, is_between_terms};
 use crate::leaderless::{NOTHING, THREE, tombstones};
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::workload::{Load, Worker};
@@ -91,6 +91,23 @@ fn a_node_is_lost_for_good() {
     bed.settle("t");
     bed.shows(&[1, 2], "SELECT count(*), sum(n) FROM t", &["90,180"]);
     bed.shows(&[1], &tombstones("t"), &NOTHING);
+}
+
+#[test]
+fn removing_a_node_that_has_just_died_does_not_hang() {
+    let bed = Bed(Cluster::start(NODES.len()).into());
+    bed.run(1, "CREATE TABLE t (id int PRIMARY KEY) WITH (sites = 'node2, node3', replication = 'leaderless')");
+    bed.run(3, "INSERT INTO t SELECT g FROM generate_series(1, 10) g");
+    bed.settle("t");
+    bed.kill(3);
+    // The statement succeeds only if the node is already known to be down.
+    if let Err(error) = bed.attempt(1, "REMOVE NODE 3", is_between_terms).1 {
+        assert_eq!(error.sqlstate(), Some("55000"), "{error}");
+        bed.shows(&[1], "SELECT node FROM atoll.nodes WHERE state = 'down'", &["3"]);
+        bed.run(1, "REMOVE NODE 3");
+    }
+    bed.shows(&[1], "SELECT site FROM atoll.leaderless_copies ORDER BY 1", &["main", "node2"]);
+    bed.shows(&[1, 2], "SELECT count(*) FROM t", &["10"]);
 }
 
 #[test]
