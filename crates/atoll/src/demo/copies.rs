@@ -9,6 +9,9 @@ use crate::client::{Client, ClientError};
 const AT_ONE_NODE: &str = "SELECT r.fragment_id FROM atoll.replicas r JOIN atoll.sites s ON s.name = r.site \
      GROUP BY r.fragment_id HAVING count(DISTINCT s.node) = 1 AND count(s.node) = count(*)";
 
+/// The nodes of the schema's sites. The server's own choice skips nodes that it has not heard from yet.
+const NODE_OF_SITE: [(&str, u16); 2] = [("beijing", 1), ("hongkong", 2)];
+
 /// The site of second copies in a cluster of so many nodes.
 pub fn second_site(nodes: u16) -> Option<String> {
     (nodes >= 3).then(|| format!("node{nodes}"))
@@ -16,6 +19,10 @@ pub fn second_site(nodes: u16) -> Option<String> {
 
 /// What makes the same as a statement of the schema, with copies at two sites at least, of which one may be down while the others are written to.
 pub fn doubled(sql: &str, second: &str) -> Vec<String> {
+    if let Some((_, node)) = NODE_OF_SITE.iter().find(|(site, _)| sql == format!("CREATE SITE {site} ENGINE embedded"))
+    {
+        return vec![format!("{sql} OPTIONS (node '{node}')")];
+    }
     let Some(name) = sql.strip_prefix("CREATE TABLE ").and_then(|rest| rest.split_whitespace().next()) else {
         return vec![sql.to_owned()];
     };
@@ -48,8 +55,10 @@ mod tests {
         assert_eq!(doubled(both, "node4"), [both]);
         let users = "CREATE TABLE users (\n  region text\n) PARTITION BY LIST (region)";
         assert_eq!(doubled(users, "node3"), [users, "ALTER TABLE users SET (on_replica_down = 'catch_up')"]);
+        let site = "CREATE SITE hongkong ENGINE embedded";
+        assert_eq!(doubled(site, "node3"), [format!("{site} OPTIONS (node '2')")]);
         for as_it_is in
-            ["CREATE SITE beijing ENGINE embedded", "CREATE TABLE r (uid text) WITH (colocate_with = 'users')"]
+            ["CREATE SITE beijing ENGINE postgres", "CREATE TABLE r (uid text) WITH (colocate_with = 'users')"]
         {
             assert_eq!(doubled(as_it_is, "node3"), [as_it_is]);
         }
