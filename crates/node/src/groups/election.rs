@@ -26,6 +26,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// Before the next nominee, after one that could not take office.
 const PAUSE: Duration = Duration::from_millis(50);
+/// The same after a nominee whose session or driver is ending. Without a pause, the loop would never yield to the task
+/// that records that end.
+const SHORT_PAUSE: Duration = Duration::from_millis(1);
 /// How long open transactions have to end when a leader hands over.
 const DRAIN: Duration = Duration::from_millis(500);
 /// By how many hundredths another member must be quicker for `seer` to replace the leader.
@@ -54,7 +57,10 @@ pub(super) async fn run(group: Arc<Supervised>, driver: Arc<Driver>, reconcile: 
             state.office = Some(Office { member: nominee, over: over.clone() });
             Some(member)
         });
-        let Some(member) = member else { continue };
+        let Some(member) = member else {
+            sleep(SHORT_PAUSE).await;
+            continue;
+        };
         let mut tenure = Tenure(Place::new(driver.clone(), member, over), None);
         match take_office(&tenure.0).await {
             Ok(leader) => {
@@ -81,9 +87,7 @@ pub(super) async fn run(group: Arc<Supervised>, driver: Arc<Driver>, reconcile: 
             Err(error) => {
                 tracing::debug!(group = driver.name(), member = tenure.0.member.name, %error, "a nominee does not take office");
                 passed.insert(nominee);
-                if !tenure.0.over.is_cancelled() {
-                    sleep(PAUSE).await;
-                }
+                sleep(if tenure.0.over.is_cancelled() { SHORT_PAUSE } else { PAUSE }).await;
             }
         }
     }
