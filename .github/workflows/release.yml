@@ -55,6 +55,7 @@ jobs:
       - run: rustup component add clippy rustfmt
       - run: cargo install --locked cargo-nextest
       - run: .ci/run
+      - run: scripts/test --optimized --test e2e slt differential
 
   package:
     needs: notes

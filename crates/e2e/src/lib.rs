@@ -37,6 +37,11 @@ pub fn repository() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
+/// Whether the longest tests run all their cases (`ATOLL_TEST_THOROUGH`). By default they run a fixed sample.
+pub fn is_thorough() -> bool {
+    std::env::var_os("ATOLL_TEST_THOROUGH").is_some()
+}
+
 /// The bound on a test's running time: seconds from an environment variable, or a default.
 pub fn budget(variable: &str, default_seconds: u64) -> Duration {
     let seconds = std::env::var(variable).ok().and_then(|s| s.parse().ok()).unwrap_or(default_seconds);

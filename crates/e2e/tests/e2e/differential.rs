@@ -18,13 +18,15 @@ struct Programs {
     refused: usize,
     /// Those that are run each time: from this seed on, so many.
     fixed: (u64, usize),
+    /// How many with `ATOLL_TEST_THOROUGH`.
+    thorough: usize,
 }
 
-const OF_EVERYTHING: Programs = Programs { of: Program::new, refused: 50, fixed: (1, 60) };
+const OF_EVERYTHING: Programs = Programs { of: Program::new, refused: 50, fixed: (1, 20), thorough: 60 };
 
-const OF_REPETITIONS: Programs = Programs { of: Program::of_repetitions, refused: 50, fixed: (1, 40) };
+const OF_REPETITIONS: Programs = Programs { of: Program::of_repetitions, refused: 50, fixed: (1, 15), thorough: 40 };
 
-const OF_NAMES: Programs = Programs { of: Program::of_names, refused: 30, fixed: (14, 5) };
+const OF_NAMES: Programs = Programs { of: Program::of_names, refused: 30, fixed: (14, 5), thorough: 5 };
 
 /// What has other programs run than those that are run each time.
 const TIMES: [&str; 3] = ["ATOLL_DIFF_SECONDS", "ATOLL_DIFF_SITES_SECONDS", "ATOLL_DIFF_SELF_SECONDS"];
@@ -32,7 +34,8 @@ const TIMES: [&str; 3] = ["ATOLL_DIFF_SECONDS", "ATOLL_DIFF_SITES_SECONDS", "ATO
 fn compare(pair: Pair, programs: &Programs, test: &str, time: Duration) -> Tally {
     let given: Option<u64> = std::env::var("ATOLL_DIFF_SEED").ok().and_then(|s| s.parse().ok());
     let explores = TIMES.iter().any(|name| std::env::var_os(name).is_some());
-    let fixed = Some(programs.fixed).filter(|_| given.is_none() && !explores);
+    let wanted = if atoll_e2e::is_thorough() { programs.thorough } else { programs.fixed.1 };
+    let fixed = Some((programs.fixed.0, wanted)).filter(|_| given.is_none() && !explores);
     let first = given.or(fixed.map(|(first, _)| first)).unwrap_or_else(Rng::fresh_seed);
     let (began, mut tally, mut count) = (Instant::now(), Tally::default(), 0);
     for seed in first.. {

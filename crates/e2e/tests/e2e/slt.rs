@@ -1,5 +1,8 @@
 //! The scripts of `tests/slt`, under every layout and on PostgreSQL.
 //!
+//! By default every script runs on PostgreSQL, on one site, and under a third of the other layouts. With
+//! `ATOLL_TEST_THOROUGH` or `ATOLL_SLT`, it runs under all of them.
+//!
 //! `ATOLL_SLT=name` runs the scripts whose path contains it; `ATOLL_SLT_BLESS=1` with the test `postgres` rewrites expectations.
 
 use atoll_e2e::cluster::Cluster;
@@ -9,14 +12,14 @@ use atoll_e2e::server::{Atoll, PostgreSql, Server};
 use atoll_e2e::slt::{Failure, Script, scripts};
 use atoll_e2e::wire::Protocol;
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 /// What does not answer as PostgreSQL yet: `tests/slt/known-failures.txt`, lines of layouts, script, statement, separated by tabs.
 /// A failure that is not in the list fails the test, and so does an entry that has come to pass: the list only shrinks.
-fn known(label: &str) -> BTreeSet<(String, String)> {
+fn known(label: &str, run: &[PathBuf]) -> BTreeSet<(String, String)> {
     let path = atoll_e2e::repository().join("tests/slt/known-failures.txt");
     let text = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
-    let chosen: Vec<String> =
-        scripts().iter().filter_map(|p| Some(p.file_name()?.to_string_lossy().into_owned())).collect();
+    let chosen: Vec<String> = run.iter().filter_map(|p| Some(p.file_name()?.to_string_lossy().into_owned())).collect();
     text.lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
         .filter_map(|line| {
@@ -28,12 +31,12 @@ fn known(label: &str) -> BTreeSet<(String, String)> {
         .collect()
 }
 
-fn report(label: &str, count: usize, failures: &[Failure]) {
+fn report(label: &str, run: &[PathBuf], count: usize, failures: &[Failure]) {
     let key = |f: &Failure| {
         let script = f.place.rsplit_once(':').map_or(f.place.as_str(), |(script, _)| script);
         (script.to_string(), f.sql.split_whitespace().collect::<Vec<_>>().join(" "))
     };
-    let known = known(label);
+    let known = known(label, run);
     let failed: BTreeSet<_> = failures.iter().map(key).collect();
     let new: Vec<&Failure> = failures.iter().filter(|f| !known.contains(&key(f))).collect();
     println!("{label}: {count} records, {} failed, {} of them unexpectedly", failures.len(), new.len());
@@ -50,6 +53,20 @@ fn on_atoll(layout: Layout, protocol: Protocol) {
     on_sites(layout, protocol, Vec::new);
 }
 
+/// The scripts for a layout.
+fn scripts_for(layout: Layout, protocol: Protocol) -> Vec<PathBuf> {
+    let is_reference = layout == Layout::OneSite && protocol == Protocol::Simple;
+    let takes_all = is_reference || atoll_e2e::is_thorough() || std::env::var_os("ATOLL_SLT").is_some();
+    let offset = layout as usize + protocol as usize;
+    let is_taken = |(position, path): &(usize, PathBuf)| {
+        let script = Script::read(path);
+        // A script that is about particular layouts always runs under them.
+        let is_sampled = (position + offset).is_multiple_of(3) || !script.is_for(Layout::OneSite);
+        script.is_for(layout) && (takes_all || is_sampled)
+    };
+    scripts().into_iter().enumerate().filter(is_taken).map(|(_, path)| path).collect()
+}
+
 /// Runs the scripts, each on a server of its own that `start` makes.
 fn on_fresh<S: Server>(
     layout: Layout,
@@ -58,20 +75,18 @@ fn on_fresh<S: Server>(
     mut databases: impl FnMut() -> Vec<String>,
 ) {
     let (mut count, mut failures) = (0, Vec::new());
-    for path in scripts() {
-        let script = Script::read(&path);
-        if script.is_for(layout) {
-            let server = start();
-            let (n, failed) = script.run(&server, layout, protocol, &databases());
-            count += n;
-            failures.extend(failed);
-        }
+    let run = scripts_for(layout, protocol);
+    for path in &run {
+        let server = start();
+        let (n, failed) = Script::read(path).run(&server, layout, protocol, &databases());
+        count += n;
+        failures.extend(failed);
     }
     let label = match protocol {
         Protocol::Simple => layout.name().to_string(),
         Protocol::Extended => format!("{}-extended", layout.name()),
     };
-    report(&label, count, &failures);
+    report(&label, &run, count, &failures);
 }
 
 /// `databases`: gives fresh ones for each script, which are the first of its sites.
@@ -98,7 +113,7 @@ fn postgres() {
         }
     }
     if !bless {
-        report("postgres", count, &failures);
+        report("postgres", &scripts(), count, &failures);
     }
 }
 
