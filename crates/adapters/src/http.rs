@@ -1,16 +1,14 @@
 //! Requests to one HTTP server, over TLS where its URL says so. Each has a connection of its own.
 
+use atoll_http::{Body, Connection};
 use atoll_tls as tls;
 use bytes::Bytes;
-use http_body_util::Full;
+use hyper::Response;
 use hyper::body::Incoming;
 use hyper::http::request::Builder;
-use hyper::{Request, Response, header};
-use hyper_util::rt::TokioIo;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::crypto::ring;
@@ -39,27 +37,18 @@ impl Origin {
 
     /// Sends a request for one of its URLs, and waits for the head of the answer, however long that takes.
     pub(crate) async fn send(&self, head: Builder, url: &Url, body: Bytes) -> io::Result<Response<Incoming>> {
-        let head = head
-            .uri(&url[Position::BeforePath..])
-            .header(header::HOST, &url[Position::BeforeHost..Position::AfterPort]);
-        let request = head.body(Full::new(body)).map_err(io::Error::other)?;
+        let authority = &url[Position::BeforeHost..Position::AfterPort];
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
         stream.set_nodelay(true)?;
-        let Some(tls) = &self.tls else { return exchange(stream, request).await };
-        let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
-        exchange(tls.connect(name, stream).await?, request).await
+        let mut connection = match &self.tls {
+            None => Connection::over(stream, authority).await?,
+            Some(tls) => {
+                let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
+                Connection::over(tls.connect(name, stream).await?, authority).await?
+            }
+        };
+        connection.send(head.uri(&url[Position::BeforePath..]), Body::full(body)).await
     }
-}
-
-async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    request: Request<Full<Bytes>>,
-) -> io::Result<Response<Incoming>> {
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-    // It ends with the answer's last byte, or when the answer is dropped.
-    tokio::spawn(connection);
-    sender.send_request(request).await.map_err(io::Error::other)
 }
 
 fn connector(roots: Option<&str>) -> Result<TlsConnector, String> {

@@ -8,7 +8,7 @@ use atoll_adapters::transport::certificates::Authority;
 use atoll_model::NodeId;
 use clap::Args;
 
-use crate::term;
+use atoll_cli::term;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 

@@ -13,9 +13,9 @@ use atoll_ports::transport::Transport;
 use clap::Args;
 
 use crate::serve_args::ServeArgs;
-use crate::term;
-use crate::units::Span;
-use crate::wiring::{self, StartError};
+use atoll_cli::term;
+use atoll_server::units::Span;
+use atoll_server::wiring::{self, StartError};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

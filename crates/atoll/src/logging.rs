@@ -10,8 +10,8 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::prelude::*;
 
-use crate::config::{ConfigError, LogFormat, ServeConfig};
-use crate::term;
+use atoll_cli::term;
+use atoll_server::config::{ConfigError, LogFormat, ServeConfig};
 use escape::{EscapedFields, EscapedJson};
 
 /// Installs the subscriber; refuses a filter that does not parse.

@@ -1,41 +1,24 @@
-//! Atoll: one binary that makes one database out of many sites.
+//! The `atoll` binary: parses the command line and runs a subcommand.
 //!
-//! This crate is the outermost layer: configuration, the wiring of concrete backends, and the subcommands. The client
-//! subcommands (`sql`, `load`, `bench`, and the demo's own queries) speak the PostgreSQL protocol like any other client.
+//! The server is in `atoll-server`, the client tools are in `atoll-tools`, and the benchmarks are in `atoll-bench`.
+//! This crate adds what a process needs around them: flags, logging, signals and the demo.
 
-mod application;
 mod build_info;
 mod cert;
-mod clock;
-mod cluster;
-mod config;
 mod demo;
-mod directory;
-mod gauges;
 mod init;
-mod load;
 mod logging;
 mod manual;
-mod memory;
-mod password;
-mod placement;
-mod process;
 mod serve;
 mod serve_args;
-mod sql;
-mod status;
-mod systemd;
-mod text_file;
-mod txn;
-mod units;
-mod verify;
-mod wiring;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use atoll_cli::{client, free_port, term};
+use atoll_cli::term;
 use atoll_ports::session::STACK_BYTES;
+use atoll_server::{config, memory};
+use atoll_tools::{application, load, sql, status, txn, verify};
 use clap::{CommandFactory, Parser, Subcommand};
 
 #[global_allocator]

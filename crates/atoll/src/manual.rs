@@ -11,7 +11,7 @@ use clap::{Arg, Args, Command};
 use clap_complete::Shell;
 use clap_mangen::Man;
 
-use crate::term;
+use atoll_cli::term;
 
 /// Flags of `atoll completions`.
 #[derive(Args, Debug)]

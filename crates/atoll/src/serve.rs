@@ -3,53 +3,18 @@
 //! Invariant: SIGTERM or Ctrl-C lets running statements end for `shutdown_grace`; another one stops at once.
 //! Either way no acknowledged commit is lost: durability never depends on a clean stop.
 
+use atoll_cli::signals::StopSignals;
 use std::future::Future;
-use std::io;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
-
-use crate::config::ServeConfig;
+use crate::logging;
 use crate::serve_args::{ServeArgs, unknown_variables};
-use crate::units::Addresses;
-use crate::wiring::{self, RunningServer, StartError};
-use crate::{logging, systemd, term};
-
-/// Signals that come so close together are one request: a shell tells all processes that it has started together, and one of these may pass it on.
-const ECHO: Duration = Duration::from_secs(1);
-
-/// The signals that end a server.
-pub struct StopSignals {
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-impl StopSignals {
-    /// Listens from now on; a signal that comes before [`Self::next`] is kept.
-    pub fn listen() -> io::Result<Self> {
-        Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
-    }
-
-    /// Waits for the next of them, and says which it was.
-    pub async fn next(&mut self) -> &'static str {
-        tokio::select! {
-            _ = self.interrupt.recv() => "SIGINT",
-            _ = self.terminate.recv() => "SIGTERM",
-        }
-    }
-
-    /// Waits for another request after one that has come just now.
-    pub async fn again(&mut self) -> &'static str {
-        let before = Instant::now();
-        loop {
-            let name = self.next().await;
-            if before.elapsed() >= ECHO {
-                return name;
-            }
-        }
-    }
-}
+use atoll_cli::term;
+use atoll_server::config::ServeConfig;
+use atoll_server::systemd;
+use atoll_server::units::Addresses;
+use atoll_server::wiring::{self, RunningServer, StartError};
 
 /// Runs the server until a signal.
 pub async fn run(args: ServeArgs) -> ExitCode {

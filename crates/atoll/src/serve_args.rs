@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use atoll_front::CorsOrigin;
 use clap::Args;
 
-use crate::config::{ConfigError, Election, LogFormat, ServeConfig};
-use crate::units::{Addresses, ByteSize, HostPort, Span};
+use atoll_server::config::{ConfigError, Election, LogFormat, ServeConfig};
+use atoll_server::units::{Addresses, ByteSize, HostPort, Span};
 
 /// The settings of a server, as flags.
 #[derive(Args, Clone, Debug, Default)]
@@ -23,7 +23,7 @@ pub struct ServeArgs {
     #[arg(long, env = "ATOLL_DATA", value_name = "DIR")]
     pub data: Option<PathBuf>,
     /// Listen for PostgreSQL clients here [default: 127.0.0.1:5433]
-    #[arg(long, env = "ATOLL_SQL_ADDR", value_name = "HOST:PORT", value_parser = crate::units::resolve)]
+    #[arg(long, env = "ATOLL_SQL_ADDR", value_name = "HOST:PORT", value_parser = atoll_server::units::resolve)]
     pub sql_addr: Option<SocketAddr>,
     /// Listen for HTTP clients here, or at several addresses with commas between them [default: 127.0.0.1:8080]
     #[arg(long, env = "ATOLL_HTTP_ADDR", value_name = "HOST:PORT")]

@@ -1,12 +1,10 @@
 //! One HTTP connection to a server on this machine. To `get` and `post`, an answer that is no success ends the benchmark.
 
+use atoll_http::{Body, Connection};
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full};
 use hyper::Request;
-use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::http::request::Builder;
 use hyper::http::response::Parts;
-use hyper_util::rt::TokioIo;
 
 use super::{BenchError, wrong};
 
@@ -14,15 +12,11 @@ use super::{BenchError, wrong};
 pub const HOST: &str = "127.0.0.1";
 
 /// The connection.
-pub struct Http(SendRequest<Full<Bytes>>);
+pub struct Http(Connection);
 
 impl Http {
     pub async fn connect(port: u16) -> Result<Http, BenchError> {
-        let stream = tokio::net::TcpStream::connect(("127.0.0.1", port)).await?;
-        stream.set_nodelay(true)?;
-        let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(wrong)?;
-        tokio::spawn(connection);
-        Ok(Http(sender))
+        Ok(Http(Connection::open(&format!("{HOST}:{port}")).await?))
     }
 
     pub async fn get(&mut self, path: &str) -> Result<Bytes, BenchError> {
@@ -35,10 +29,7 @@ impl Http {
 
     /// Any request, and whatever answers it.
     pub async fn send(&mut self, head: Builder, body: String) -> Result<(Parts, Bytes), BenchError> {
-        let request = head.header("host", HOST).body(body.into()).map_err(wrong)?;
-        self.0.ready().await.map_err(wrong)?;
-        let (head, body) = self.0.send_request(request).await.map_err(wrong)?.into_parts();
-        Ok((head, body.collect().await.map_err(wrong)?.to_bytes()))
+        Ok(self.0.request(head.header("host", HOST), Body::full(body), usize::MAX).await?.into_parts())
     }
 
     async fn ask(&mut self, head: Builder, body: String) -> Result<Bytes, BenchError> {

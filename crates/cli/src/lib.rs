@@ -5,4 +5,5 @@
 pub mod client;
 pub mod free_port;
 pub mod news;
+pub mod signals;
 pub mod term;

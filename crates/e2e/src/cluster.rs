@@ -6,8 +6,8 @@ use crate::network::{Network, Place};
 use crate::server::{Process, Server, atoll_command, await_answer, command_of, free_port, loopback, tail};
 use crate::wire::{Client, Error};
 use std::fs::File;
-use std::io::{self, Write as _};
-use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::io::{self};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -80,17 +80,13 @@ impl Node {
         self.http
     }
 
-    /// What it answers to a GET over HTTP: the status, and all that follows it.
+    /// Sends a GET request to the node and returns the status and the body.
     ///
     /// # Errors
     /// When it does not answer.
     pub fn get(&self, path: &str) -> io::Result<(u16, String)> {
-        let mut stream = TcpStream::connect(self.http)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        write!(stream, "GET {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", self.http)?;
-        let answer = io::read_to_string(stream)?;
-        let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok());
-        Ok((status.ok_or_else(|| io::Error::other(format!("no status in {answer:?}")))?, answer))
+        let response = crate::http::request(self.http, &[&format!("GET {path}")], b"")?;
+        Ok((response.status, response.text()))
     }
 
     /// Where it listens to the other nodes.

@@ -1,11 +1,13 @@
 //! Requests whose answers are bytes.
 
-use std::io::{self, Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use atoll_http::header::CONTENT_LENGTH;
+use atoll_http::{Body, Connection, Request};
+use std::io::{self};
+use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long the next bytes may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The time limit of a request, including its response.
+const PATIENCE: Duration = Duration::from_secs(120);
 
 /// What a server answers.
 #[derive(Debug)]
@@ -19,6 +21,11 @@ pub struct Answer {
 }
 
 impl Answer {
+    /// Returns the body as text.
+    pub fn text(&self) -> String {
+        String::from_utf8_lossy(&self.body).into_owned()
+    }
+
     /// The value of a header.
     pub fn header(&self, name: &str) -> Option<&str> {
         let lines = self.headers.iter().filter_map(|line| line.split_once(": "));
@@ -38,23 +45,32 @@ impl Answer {
 /// # Errors
 /// When nobody answers, or the connection breaks.
 pub fn request(address: SocketAddr, head: &[&str], body: &[u8]) -> io::Result<Answer> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    let (first, headers) = head.split_first().ok_or_else(|| io::Error::other("a request without a head"))?;
-    let mut text = format!("{first} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n");
-    if !body.is_empty() {
-        text += &format!("Content-Length: {}\r\n", body.len());
+    // The runtime gets a thread of its own, because some callers already run inside one.
+    let run = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(async { tokio::time::timeout(PATIENCE, exchange(address, head, body)).await? })
+    };
+    std::thread::scope(|scope| scope.spawn(run).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+}
+
+async fn exchange(address: SocketAddr, head: &[&str], body: &[u8]) -> io::Result<Answer> {
+    let invalid = || io::Error::other(format!("invalid request head {head:?}"));
+    let (first, headers) = head.split_first().ok_or_else(invalid)?;
+    let (method, path) = first.split_once(' ').ok_or_else(invalid)?;
+    let mut request = Request::builder().method(method).uri(path);
+    for line in headers {
+        let (name, value) = line.split_once(':').ok_or_else(invalid)?;
+        request = request.header(name, value.trim_start());
     }
-    text.extend(headers.iter().flat_map(|line| [line, "\r\n"]));
-    stream.write_all((text + "\r\n").as_bytes())?;
-    stream.write_all(body)?;
-    let mut answer = vec![];
-    stream.read_to_end(&mut answer)?;
-    let end = answer.windows(4).position(|four| four == b"\r\n\r\n");
-    let end = end.ok_or_else(|| io::Error::other("an answer without a head"))?;
-    let head = String::from_utf8_lossy(&answer[..end]).into_owned();
-    let mut lines = head.split("\r\n");
-    let status = lines.next().and_then(|line| line.split(' ').nth(1)?.parse().ok());
-    let status = status.ok_or_else(|| io::Error::other(format!("no status in {head:?}")))?;
-    Ok(Answer { status, headers: lines.map(str::to_owned).collect(), body: answer.split_off(end + 4) })
+    // A test can announce a body and then withhold it.
+    let is_announced = request.headers_ref().is_some_and(|headers| headers.contains_key(CONTENT_LENGTH));
+    let body = if is_announced && body.is_empty() {
+        Body::stream(futures::stream::pending())
+    } else {
+        Body::full(body.to_vec())
+    };
+    let response = Connection::open(&address.to_string()).await?.request(request, body, usize::MAX).await?;
+    let headers =
+        response.headers().iter().map(|(name, value)| format!("{name}: {}", String::from_utf8_lossy(value.as_bytes())));
+    Ok(Answer { status: response.status().as_u16(), headers: headers.collect(), body: response.body().to_vec() })
 }

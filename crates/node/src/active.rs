@@ -1,6 +1,9 @@
 //! The transactions that are open: for views, and for knowing when nobody can need what DDL has left behind.
 
-use crate::transaction::Txn;
+use crate::term;
+use atoll_model::CatalogVersion;
+use atoll_ports::cluster::TransactionInfo;
+use atoll_ports::site::{Branch, ParticipantId};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,10 +11,28 @@ use std::sync::{Arc, Weak};
 
 const SHARDS: usize = 16;
 
+/// What the node can observe of an open transaction.
+pub(crate) trait ActiveTransaction: Send + Sync {
+    fn number(&self) -> u64;
+
+    fn open_branches(&self) -> Vec<(ParticipantId, Arc<dyn Branch>)>;
+
+    /// Returns the cluster-wide locks that the transaction holds, and the one that it waits for.
+    fn cluster_locks(&self) -> (Vec<term::Lock>, Option<term::Lock>);
+
+    /// Returns the version of the catalog that the transaction sees.
+    fn catalog_version(&self) -> CatalogVersion;
+
+    fn info(&self) -> TransactionInfo;
+}
+
+/// Transactions by number. An entry is `None` while its transaction is being constructed.
+type Shard = Mutex<HashMap<u64, Option<Weak<dyn ActiveTransaction>>>>;
+
 /// Open transactions by number. Numbers are given in the order of beginning.
 pub(crate) struct Active {
     next: AtomicU64,
-    shards: [Mutex<HashMap<u64, Weak<Txn>>>; SHARDS],
+    shards: [Shard; SHARDS],
 }
 
 impl Active {
@@ -19,17 +40,17 @@ impl Active {
         Active { next: AtomicU64::new(1), shards: Default::default() }
     }
 
-    fn shard(&self, id: u64) -> &Mutex<HashMap<u64, Weak<Txn>>> {
+    fn shard(&self, id: u64) -> &Shard {
         &self.shards[id as usize % SHARDS]
     }
 
     /// Registers a transaction. It is registered before `make` looks at the catalog: whoever finds, after publishing a catalog, no
     /// older transaction registered may rely on every later one seeing that catalog.
-    pub(crate) fn begin(&self, make: impl FnOnce(u64) -> Arc<Txn>) -> Arc<Txn> {
+    pub(crate) fn begin<T: ActiveTransaction + 'static>(&self, make: impl FnOnce(u64) -> Arc<T>) -> Arc<T> {
         let id = self.next.fetch_add(1, Ordering::SeqCst);
-        self.shard(id).lock().insert(id, Weak::new());
+        self.shard(id).lock().insert(id, None);
         let txn = make(id);
-        self.shard(id).lock().insert(id, Arc::downgrade(&txn));
+        self.shard(id).lock().insert(id, Some(Arc::downgrade(&txn) as Weak<dyn ActiveTransaction>));
         txn
     }
 
@@ -52,9 +73,21 @@ impl Active {
         self.shards.iter().map(|shard| shard.lock().len()).sum()
     }
 
-    pub(crate) fn all(&self) -> Vec<Arc<Txn>> {
-        let mut all: Vec<_> =
-            self.shards.iter().flat_map(|s| s.lock().values().filter_map(Weak::upgrade).collect::<Vec<_>>()).collect();
+    /// Returns the oldest catalog version that an open transaction sees. Read `latest` before the call.
+    pub(crate) fn oldest_catalog(&self, latest: CatalogVersion) -> CatalogVersion {
+        // A transaction that is still being constructed may see any version.
+        if self.all().len() < self.count() {
+            return CatalogVersion(0);
+        }
+        self.all().iter().map(|txn| txn.catalog_version()).min().unwrap_or(latest).min(latest)
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<dyn ActiveTransaction>> {
+        let mut all: Vec<_> = self
+            .shards
+            .iter()
+            .flat_map(|s| s.lock().values().flatten().filter_map(Weak::upgrade).collect::<Vec<_>>())
+            .collect();
         all.sort_by_key(|t| t.number());
         all
     }

@@ -3,14 +3,17 @@
 //! Invariant: of two sessions that have a lock on one key, both have it shared. A node's locks are gone with its run. They are not stored: when
 //! another node leads, nobody has any, and sessions take theirs again.
 
-use crate::node::Node;
+use crate::role::ClusterRole;
 use crate::term::Question;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::advisory::{AdvisoryKey, AdvisoryLock};
+use atoll_ports::cluster::AdvisoryLocks;
 use atoll_protocol::Incarnation;
 use futures::future::{self, BoxFuture, FutureExt};
 use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -80,24 +83,38 @@ impl Advisory {
     }
 }
 
-impl Node {
-    pub(crate) async fn take_advisory(&self, lock: AdvisoryLock) -> Result<bool> {
-        let me = self.coordinator.me();
-        match self.follows() {
+/// Grants advisory locks at the cluster's coordinator, and forwards requests to it on the other nodes.
+pub(crate) struct AdvisoryService {
+    role: Arc<ClusterRole>,
+    me: Incarnation,
+    pub(crate) advisory: Advisory,
+}
+
+impl AdvisoryService {
+    pub(crate) fn new(role: Arc<ClusterRole>, me: Incarnation) -> Self {
+        AdvisoryService { role, me, advisory: Advisory::default() }
+    }
+
+    /// Tries to lock for a session of any node. Call it on the coordinator.
+    pub(crate) fn take_advisory_of(&self, node: Incarnation, lock: AdvisoryLock) -> Result<bool> {
+        let others = self.role.term.as_ref().map(|term| term.others()).unwrap_or_default();
+        self.advisory.take(node, lock, |holder| holder == self.me || others.contains(&holder))
+    }
+}
+
+#[dyn_async]
+impl AdvisoryLocks for AdvisoryService {
+    async fn take_advisory(&self, lock: AdvisoryLock) -> Result<bool> {
+        let me = self.me;
+        match self.role.follows() {
             Some(term) => term.ask_lead(&Question::TakeAdvisory(me, lock)).await,
             None => self.take_advisory_of(me, lock),
         }
     }
 
-    /// The same for a session of any node: this one leads.
-    pub(crate) fn take_advisory_of(&self, node: Incarnation, lock: AdvisoryLock) -> Result<bool> {
-        let others = self.term.as_ref().map(|term| term.others()).unwrap_or_default();
-        self.advisory.take(node, lock, |holder| holder == self.coordinator.me() || others.contains(&holder))
-    }
-
-    pub(crate) fn give_advisory(&self, locks: Vec<AdvisoryLock>) -> BoxFuture<'static, ()> {
-        let me = self.coordinator.me();
-        let Some(term) = self.follows().cloned() else {
+    fn give_advisory(&self, locks: Vec<AdvisoryLock>) -> BoxFuture<'static, ()> {
+        let me = self.me;
+        let Some(term) = self.role.follows().cloned() else {
             self.advisory.give(me, &locks);
             return future::ready(()).boxed();
         };

@@ -7,8 +7,10 @@
 //! Invariant: of a cycle's members one gives up. Where a cycle leads through this node's locks on tables alone, looks are made one at a time, so that others see that it is gone; of any other it is
 //! the greatest member by [`Graph::rank`], and what was seen of several nodes at slightly different moments has to be seen twice.
 
-use crate::node::Node;
-use crate::term::{Lock, Question};
+use crate::active::{Active, ActiveTransaction};
+use crate::coordinator::Coordinator;
+use crate::gates::Gates;
+use crate::term::{Lock, Question, Term};
 use atoll_model::{Error, ErrorKind, ParticipantId, Result};
 use atoll_protocol::Incarnation;
 use atoll_protocol::locks::Mode;
@@ -17,6 +19,7 @@ use futures::join;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -65,7 +68,16 @@ struct Graph {
     at_sites: Vec<(Owner, Owner)>,
 }
 
-impl Node {
+/// Builds the wait-for graph and finds cycles in it.
+#[derive(Clone, Copy)]
+pub(crate) struct DeadlockDetector<'a> {
+    pub(crate) coordinator: &'a Coordinator,
+    pub(crate) gates: &'a Gates,
+    pub(crate) active: &'a Active,
+    pub(crate) term: Option<&'a Term>,
+}
+
+impl DeadlockDetector<'_> {
     /// Whether a transaction that waits at a table or for the catalog waits for itself; then it has given up.
     pub(crate) fn waits_for_itself(&self, start: u64) -> bool {
         let _one = self.gates.looks.lock();
@@ -80,8 +92,8 @@ impl Node {
     /// For whom the transactions of this node wait.
     pub(crate) fn own_waits(&self) -> Vec<Waits> {
         let me = self.coordinator.me();
-        let waits = |txn: &std::sync::Arc<crate::transaction::Txn>| {
-            let branches = txn.branches();
+        let waits = |txn: &Arc<dyn ActiveTransaction>| {
+            let branches = txn.open_branches();
             let blocked = branches.iter().flat_map(|(p, branch)| branch.blocked_by().into_iter().map(|by| (*p, by)));
             Waits {
                 who: (me, txn.number()),
@@ -96,8 +108,8 @@ impl Node {
     /// What the transactions of this node have of locks between nodes, and wait for.
     pub(crate) fn own_shares(&self) -> Vec<Shares> {
         let me = self.coordinator.me();
-        let shares = |txn: &std::sync::Arc<crate::transaction::Txn>| {
-            let (has, wants) = txn.shares();
+        let shares = |txn: &Arc<dyn ActiveTransaction>| {
+            let (has, wants) = txn.cluster_locks();
             Shares { who: (me, txn.number()), has, wants }
         };
         self.active.all().iter().map(shares).collect()
@@ -107,7 +119,7 @@ impl Node {
     ///
     /// # Errors
     /// `Deadlock`; those of the call.
-    pub(crate) async fn watched<T>(&self, txn: u64, call: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(crate) async fn watched<T>(self, txn: u64, call: impl Future<Output = Result<T>>) -> Result<T> {
         if self.coordinator.is_alone() {
             return call.await;
         }
@@ -154,7 +166,7 @@ impl Node {
 
     /// Adds what the other nodes know, and the sites that were not `asked` yet; `None`: no sites.
     async fn complete(&self, graph: &mut Graph, asked: Option<&BTreeSet<ParticipantId>>) {
-        if let Some(term) = &self.term {
+        if let Some(term) = self.term {
             // Of a node that does not answer, nothing is known: no cycle is found through it.
             let asked = term.others().into_iter().map(async |who| {
                 let (waits, shares) = (Question::Waits, Question::Shares);

@@ -8,21 +8,14 @@
 //!
 //! (For files: Kistler, Satyanarayanan, *Disconnected Operation in the Coda File System*, TOCS 10(1), 1992.)
 
-use crate::coordinator::{History, Past};
-use crate::node::Node;
-use crate::start::Start;
-use crate::term::Resource;
 use atoll_macros::dyn_async;
 use atoll_model::{
     Catalog, ClusterId, Error, ErrorKind, Fragment, FragmentId, Result, Site as Definition, SiteEngine, SiteId, Table,
 };
-use atoll_ports::cluster::Cluster as _;
 use atoll_ports::site::{Branch, BranchOptions, Finished, FragmentStatistics, ParticipantId, PreparedName, Site};
 use atoll_protocol::Incarnation;
-use atoll_protocol::locks::Mode;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::sync::Arc;
 use tokio::time::Instant;
 
 /// Where fragments are said to be that lie here, and that an island must not show all the same.
@@ -31,19 +24,16 @@ const WITHHELD: SiteId = SiteId(u32::MAX);
 /// All that an island does not reach, as one participant.
 const AWAY: ParticipantId = ParticipantId(u32::MAX);
 
-/// How often a node looks whether it still has its share in the catalog.
-const LOOK: Duration = Duration::from_millis(200);
-
 /// What a node knows when its part in a term is over: enough to go on as an island.
 #[derive(Clone, Debug)]
 pub struct Remains {
-    me: Incarnation,
-    cluster: ClusterId,
-    epoch: u64,
-    catalog: Arc<Catalog>,
-    row_ids: i64,
-    since: Option<Instant>,
-    unsettled: BTreeSet<FragmentId>,
+    pub(crate) me: Incarnation,
+    pub(crate) cluster: ClusterId,
+    pub(crate) epoch: u64,
+    pub(crate) catalog: Arc<Catalog>,
+    pub(crate) row_ids: i64,
+    pub(crate) since: Option<Instant>,
+    pub(crate) unsettled: BTreeSet<FragmentId>,
 }
 
 impl Remains {
@@ -78,7 +68,7 @@ impl Remains {
     }
 
     /// The catalog, in which what is not served lies elsewhere.
-    fn reduced(&self) -> Catalog {
+    pub(crate) fn reduced(&self) -> Catalog {
         let mut catalog = (*self.catalog).clone();
         for table in catalog.tables.values_mut() {
             let whole = table.clone();
@@ -102,60 +92,9 @@ impl Remains {
         catalog.sites.insert(WITHHELD, Arc::new(withheld));
         catalog
     }
-
-    /// What the island begins with. It has this node's last run to itself, so it goes on with what that gives out.
-    pub(crate) fn start(&self) -> Start {
-        let (cluster, me) = (self.cluster, self.me);
-        let past = Past { cluster, me, decisions: vec![], history: History::default(), settles: false };
-        Start { past, catalog: self.reduced(), purges: vec![], row_ids: self.row_ids }
-    }
 }
 
-impl Node {
-    /// What this node knows at the end of its part in a term, if it can know all that it takes to go on as an island.
-    pub fn remains(&self) -> Option<Remains> {
-        let row_ids = self.row_ids(0);
-        if let Some(island) = &self.island {
-            return Some(Remains { row_ids, ..island.clone() });
-        }
-        let term = self.term.as_ref()?;
-        // Whoever has it alone may have changed the catalog, and not know whether that is committed.
-        (term.has(Resource::Catalog) == Some(Mode::Shared)).then(|| Remains {
-            me: self.coordinator.me(),
-            cluster: self.coordinator.cluster(),
-            epoch: term.links().epoch(),
-            catalog: self.catalog(),
-            row_ids,
-            since: term.has_followed_until(),
-            unsettled: BTreeSet::new(),
-        })
-    }
-
-    /// Whether something can be changed that concerns all nodes.
-    ///
-    /// # Errors
-    /// `CannotConnectNow`: not by an island.
-    pub(crate) fn check_majority(&self) -> Result<()> {
-        if self.island.is_some() { Err(without_majority()) } else { Ok(()) }
-    }
-}
-
-/// Keeps a share in the catalog: as long as a node has that, nobody changes the catalog without it. Another node that wants to gets it at once.
-pub(crate) async fn keep_share(node: Weak<Node>) {
-    loop {
-        let Some(term) = node.upgrade().and_then(|node| node.term.clone()) else { return };
-        // Taken and given back, it stays until another node wants it.
-        if term.has(Resource::Catalog).is_none()
-            && term.lock(Resource::Catalog, Mode::Shared, Duration::ZERO).await.is_err()
-        {
-            return;
-        }
-        drop(term);
-        tokio::time::sleep(LOOK).await;
-    }
-}
-
-fn without_majority() -> Error {
+pub(crate) fn without_majority() -> Error {
     Error::new(
         ErrorKind::CannotConnectNow,
         "this node reaches no majority of the cluster's nodes, without which neither the catalog nor sequences change",

@@ -1,38 +1,56 @@
-//! Atoll's runtime: the catalog that is in force, and transactions over tables whose fragments lie at many sites.
+//! Atoll's runtime: the current catalog, and transactions over tables whose fragments are stored on many sites.
 //!
-//! Map: [`Node`] keeps the catalog (`persist`) and answers the query layer ([`atoll_ports::cluster`]); `transaction` is one
-//! transaction, with its DDL, placement, writes, uniqueness and foreign keys; `gates` are the locks on whole tables; `sequences` hand
-//! out numbers; `purge` removes what DDL has left behind; `splits` changes fragments while they are used; `groups` makes one site of several, by a replicated log; `leaderless` has copies follow each other; `coordinator` commits over several participants and recovers them; `term` is what nodes
-//! that run transactions over the same sites agree on; [`island`] is what is left to do for a node that reaches too few others.
+//! The modules form layers without cycles, from the top:
 //!
-//! Invariant: sites are reached only through [`atoll_ports::site`], and a commit is one durable write at one participant, or one durable
-//! decision that every participant follows.
+//! | layer | modules |
+//! |---|---|
+//! | entry point | `node`: opens everything and implements [`atoll_ports::cluster`] |
+//! | background work | `copies`, `splits`, `purge`, `verify`, `cluster_coordinator` |
+//! | transactions | `transaction` |
+//! | shared components | `context`, `publish`, `catalog`, `home`, `role`, `gates`, `deadlocks`, `sequences` |
+//! | atomic commit | `coordinator` |
+//! | sites and replication | `sites`, `groups`, `leaderless`, `ownership` |
+//! | cluster protocol | `term`, [`island`] |
+//!
+//! Invariants: sites are accessed only through [`atoll_ports::site`]. A commit is one durable write at one participant,
+//! or one durable decision that every participant follows.
 
 mod active;
 mod admission;
 mod advisory;
+mod catalog;
 mod changes;
+mod cluster_coordinator;
+mod context;
 mod coordinator;
 mod copies;
 mod deadlocks;
 mod definitions;
 mod gates;
 mod groups;
+mod home;
 pub mod island;
 mod leaderless;
 pub mod membership;
+mod meter;
+mod misplaced;
 mod node;
-mod others;
 mod ownership;
 mod persist;
+mod publish;
 mod purge;
+mod role;
+mod route;
 mod rows;
 mod sequences;
+mod serving;
 mod sites;
 mod splits;
 mod start;
 mod term;
+mod time;
 mod transaction;
+mod verify;
 mod written;
 
 pub use coordinator::TransactionOptions;

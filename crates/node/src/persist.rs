@@ -94,6 +94,14 @@ pub(crate) fn catalog(branch: &dyn Branch) -> Result<Option<Catalog>> {
     read(branch, "catalog", CATALOG, CATALOG_FORMAT)
 }
 
+/// The format version of the list of replicas to purge.
+pub(crate) const PURGES_FORMAT: u32 = 1;
+
+/// Reads the list of dropped replicas whose rows are still stored.
+pub(crate) fn purges(branch: &dyn Branch) -> Result<Vec<Purge>> {
+    Ok(read(branch, "list of dropped fragments", PURGES, PURGES_FORMAT)?.unwrap_or_default())
+}
+
 /// Reads all values whose keys begin so.
 pub(crate) fn list<T: DeserializeOwned>(branch: &dyn Branch, what: &str, prefix: &[u8], format: u32) -> Result<Vec<T>> {
     meta(branch)?.list(prefix)?.iter().map(|(_, bytes)| decode(what, format, bytes)).collect()

@@ -3,38 +3,21 @@
 //! Invariant: a fragment's copy is in the durable list from the commit that drops it until its rows are gone, so a crash leaks nothing;
 //! ids are never reused, so purging twice is harmless.
 
-use crate::node::Node;
-use crate::persist::{self, PURGES, Purge};
+use crate::catalog::Pending;
+use crate::context::NodeContext;
+use crate::persist::{self, PURGES};
 use crate::term::Question;
 use atoll_model::ErrorKind::{AdminShutdown, CannotConnectNow, CoordinatorChanged, SiteUnavailable};
 use atoll_model::{CatalogVersion, Result};
-use atoll_ports::site::Branch;
 use futures::future::try_join_all;
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 use std::time::Duration;
-
-pub(crate) const FORMAT: u32 = 1;
-
-/// The durable list.
-pub(crate) fn stored(branch: &dyn Branch) -> Result<Vec<Purge>> {
-    Ok(persist::read(branch, "list of dropped fragments", PURGES, FORMAT)?.unwrap_or_default())
-}
 
 /// How often it is looked whether older transactions have ended.
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// A copy to be purged, and who may still read it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Pending {
-    pub(crate) purge: Purge,
-    /// Transactions of this node with lower numbers.
-    pub(crate) boundary: u64,
-    /// Those of other nodes that see an older catalog.
-    pub(crate) version: CatalogVersion,
-}
-
 /// Works the list off until the node is gone.
-pub(crate) async fn run(node: Weak<Node>) {
+pub(crate) async fn run(node: Weak<NodeContext>) {
     loop {
         tokio::time::sleep(PERIOD).await;
         let Some(node) = node.upgrade() else { return };
@@ -52,13 +35,13 @@ pub(crate) async fn run(node: Weak<Node>) {
 }
 
 /// Purges what can be purged now.
-pub(crate) async fn once(node: &Arc<Node>) -> Result<()> {
+pub(crate) async fn once(node: &NodeContext) -> Result<()> {
     let oldest = node.active.oldest().unwrap_or(u64::MAX);
-    let mut ready: Vec<Pending> = node.purges.lock().iter().filter(|p| p.boundary <= oldest).copied().collect();
+    let mut ready: Vec<Pending> = node.catalog.purges.lock().iter().filter(|p| p.boundary <= oldest).copied().collect();
     if ready.is_empty() {
         return Ok(());
     }
-    if let Some(term) = &node.term {
+    if let Some(term) = &node.role.term {
         let asked = term.others().into_iter().map(|who| term.ask::<CatalogVersion>(who.node, &Question::InUse));
         let in_use = try_join_all(asked).await?;
         ready.retain(|pending| in_use.iter().all(|oldest| *oldest >= pending.version));
@@ -76,14 +59,14 @@ pub(crate) async fn once(node: &Arc<Node>) -> Result<()> {
         return outcome;
     }
     // The list has one writer at a time: who holds the DDL lock.
-    let _ddl = node.catalog_right().await?;
-    let branch = node.home_branch().await?;
-    let mut stored = stored(&*branch)?;
+    let _ddl = node.catalog.lock().await?;
+    let branch = node.home.branch().await?;
+    let mut stored = persist::purges(&*branch)?;
     stored.retain(|p| !done.contains(p));
-    persist::write(&*branch, PURGES, FORMAT, &stored)?;
+    persist::write(&*branch, PURGES, persist::PURGES_FORMAT, &stored)?;
     branch.commit().await?;
-    node.forget_purged(&done);
-    if let Some(term) = &node.term {
+    node.catalog.forget_purged(&done);
+    if let Some(term) = &node.role.term {
         term.tell_purged(&done).await;
     }
     tracing::debug!(fragments = done.len(), "purged dropped fragments");

@@ -1,16 +1,18 @@
 //! The sites that this node reaches, opened by whoever wires it.
 
-use crate::groups::GroupSite;
+use crate::groups::{GroupSite, MemberSites};
 use crate::island::Remains;
 use crate::ownership::Ownership;
 use crate::term::Links;
 use crate::written::Written;
+use atoll_macros::dyn_async;
 use atoll_model::{
-    Catalog, CatalogCommand, ClusterId, Error, ErrorKind, NewFragmentation, NewTable, NodeId, Replication, Result,
-    Site as Definition, SiteEngine, SiteId,
+    Catalog, CatalogCommand, ClusterId, Error, ErrorKind, FragmentId, NewFragmentation, NewTable, NodeId, ReadBalance,
+    Replication, Result, Site as Definition, SiteEngine, SiteId, Table,
 };
-use atoll_ports::cluster::NodeInfo;
-use atoll_ports::site::{Lost, ParticipantId, Site};
+use atoll_ports::cluster::{NodeInfo, SiteInfo};
+use atoll_ports::query::SiteQuery;
+use atoll_ports::site::{Capacity, FragmentStatistics, Lost, ParticipantId, Site, SiteTable};
 use futures::future::join_all;
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -89,6 +91,8 @@ pub(crate) struct Sites {
     /// Those among them that are replica groups which this node drives.
     groups: RwLock<BTreeMap<SiteId, Arc<GroupSite>>>,
     pub(crate) ownership: Ownership,
+    /// Counts round-robin choices of a replica.
+    turn: AtomicUsize,
 }
 
 impl Sites {
@@ -99,6 +103,7 @@ impl Sites {
             open: RwLock::default(),
             groups: RwLock::default(),
             ownership: Ownership::default(),
+            turn: AtomicUsize::new(0),
         }
     }
 
@@ -322,6 +327,33 @@ impl Sites {
         Some(site.definition.node().map_or_else(|| by_site(&site.definition.name), |node| format!("node {node}")))
     }
 
+    pub(crate) fn participant(&self, site: SiteId) -> Result<ParticipantId> {
+        Ok(self.get(site)?.site.participant())
+    }
+
+    /// The one of some copies whose turn it is.
+    pub(crate) fn balanced(&self, table: &Table, copies: &[SiteId]) -> Option<SiteId> {
+        match table.read_balance {
+            ReadBalance::RoundRobin => {
+                let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+                copies.get(turn % copies.len().max(1)).copied()
+            }
+            ReadBalance::LeastLoaded => self.least_loaded(copies),
+            ReadBalance::Nearest => self.nearest(copies),
+        }
+    }
+
+    /// Stops the groups in order, after storing their members' watermarks.
+    pub(crate) async fn close_groups(&self) {
+        let groups = self.groups();
+        join_all(groups.values().map(|group| group.record_watermarks())).await;
+        self.stop_groups();
+    }
+
+    pub(crate) fn stop_groups(&self) {
+        self.groups().values().for_each(|group| group.stop());
+    }
+
     /// The participants of all open sites.
     pub(crate) fn participants(&self) -> BTreeSet<ParticipantId> {
         self.open.read().values().map(|s| s.site.participant()).collect()
@@ -363,4 +395,39 @@ impl Sites {
 async fn refuse_at(site: &dyn Site, lost: Lost) -> Result<()> {
     let late = |_| Err(Error::new(ErrorKind::SiteUnavailable, "it does not answer"));
     tokio::time::timeout(REFUSAL, site.refuse(lost)).await.unwrap_or_else(late)
+}
+
+impl MemberSites for Sites {
+    fn open_member(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
+        self.open_by(definition)
+    }
+
+    fn capacity(&self, site: SiteId) -> Option<Capacity> {
+        self.get(site).ok()?.site.capacity()
+    }
+}
+
+#[dyn_async]
+impl SiteInfo for Sites {
+    fn statistics(&self, table: &Table, fragment: FragmentId) -> FragmentStatistics {
+        let copy = table.fragments.iter().find(|f| f.id == fragment).and_then(|f| f.replicas.first());
+        let site = copy.and_then(|site| self.get(*site).ok());
+        site.map(|open| open.site.statistics(fragment)).unwrap_or_default()
+    }
+
+    fn is_down(&self, site: SiteId) -> bool {
+        self.get(site).is_ok_and(|open| open.site.is_down())
+    }
+
+    fn answers_queries(&self, site: SiteId) -> bool {
+        self.get(site).is_ok_and(|open| open.site.answers_queries())
+    }
+
+    fn statement(&self, site: SiteId, query: &SiteQuery) -> Result<String> {
+        self.get(site)?.site.statement(query)
+    }
+
+    async fn site_tables(&self, site: SiteId, schema: &str) -> Result<Vec<SiteTable>> {
+        self.get(site)?.site.tables(schema).await
+    }
 }

@@ -3,10 +3,10 @@
 //! Invariant: what is given out by numbers of a run (names of transactions, hidden keys) is given out after the number is durable.
 
 use crate::coordinator::{self, History, Past};
+use crate::home::draw_run;
+use crate::island::Remains;
 use crate::membership;
-use crate::others::draw_run;
 use crate::persist::{self, Purge};
-use crate::purge;
 use crate::term::Term;
 use atoll_model::{Catalog, ClusterId, NodeId, Result};
 use atoll_ports::site::{BranchOptions, Site};
@@ -24,6 +24,13 @@ pub(crate) struct Start {
 }
 
 impl Start {
+    /// What the island begins with. It has this node's last run to itself, so it goes on with what that gives out.
+    pub(crate) fn in_minority(state: &Remains) -> Start {
+        let (cluster, me) = (state.cluster, state.me);
+        let past = Past { cluster, me, decisions: vec![], history: History::default(), settles: false };
+        Start { past, catalog: state.reduced(), purges: vec![], row_ids: state.row_ids }
+    }
+
     /// Reads what is stored at the node's home, or writes what a fresh database begins with. `follows`: another node leads, and has given this run its number.
     ///
     /// # Errors
@@ -32,7 +39,7 @@ impl Start {
         let branch = home.begin(BranchOptions::default()).await?;
         membership::refuse_member(&*branch)?;
         let stored = persist::catalog(&*branch)?;
-        let purges = purge::stored(&*branch)?;
+        let purges = persist::purges(&*branch)?;
         let me = match follows {
             Some(term) => term.me(),
             None => Incarnation { node, run: draw_run(&*branch)? },

@@ -1,23 +1,15 @@
 //! What the query layer sees of the node: the catalog, what it knows of the cluster, and the way to a [`Transaction`].
 
+mod services;
 mod transaction;
 
+pub use services::{AdvisoryLocks, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
 pub use transaction::{FragmentRef, TableLock, Transaction, Version};
 
-use crate::advisory::AdvisoryLock;
-use crate::group::{GroupElection, GroupInfo};
-use crate::leaderless::{CopyInfo, LostUpdate};
-use crate::query::SiteQuery;
-use crate::repair::Repair;
-use crate::site::{BranchOptions, FragmentStatistics, Isolation, PreparedBranch, SiteTable};
+use crate::site::{BranchOptions, Isolation, PreparedBranch};
 use crate::splits::Splitter;
-use crate::verify::Verified;
-use atoll_macros::dyn_async;
 use atoll_model::leaderless::Clock;
-use atoll_model::{Catalog, Error, FragmentId, NodeId, RelationId, Result, SiteId, Table, Timestamp};
-use futures::StreamExt as _;
-use futures::future::BoxFuture;
-use futures::stream::{self, BoxStream};
+use atoll_model::{Catalog, FragmentId, NodeId, SiteId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -33,7 +25,8 @@ pub struct DataDirectory {
 }
 
 /// The node, as the query layer sees it.
-#[dyn_async]
+///
+/// The services belong to the current term. Request one for each operation instead of storing it.
 pub trait Cluster: Send + Sync {
     /// The newest committed catalog.
     fn catalog(&self) -> Arc<Catalog>;
@@ -41,215 +34,38 @@ pub trait Cluster: Send + Sync {
     /// Begins a transaction. Cheap: sites are opened at the first use.
     fn begin(&self, options: BranchOptions) -> Arc<dyn Transaction>;
 
-    /// The next `count` values of a sequence, as the first of them (they are `increment` apart). Never given twice, whatever
-    /// crashes; not undone by a rollback.
-    ///
-    /// # Errors
-    /// `SequenceExhausted`, `UndefinedTable`.
-    async fn next_values(&self, sequence: RelationId, count: u32) -> Result<i64>;
-
-    /// Sets a sequence's position (`setval`): the next value is `value`, or the one after it when `called`.
-    ///
-    /// # Errors
-    /// `UndefinedTable`, `InvalidParameterValue` outside its bounds.
-    async fn set_sequence(&self, sequence: RelationId, value: i64, called: bool) -> Result<()>;
-
-    /// The last value that was given (for `SELECT last_value FROM s`), and whether any was.
-    ///
-    /// # Errors
-    /// `UndefinedTable`.
-    async fn sequence_position(&self, sequence: RelationId) -> Result<(i64, bool)>;
-
-    /// `count` fresh hidden keys for rows of tables without a primary key, as the first of consecutive numbers.
-    fn row_ids(&self, count: u32) -> i64;
-
-    /// Approximate size of a fragment (of the copy that would be read).
-    fn statistics(&self, table: &Table, fragment: FragmentId) -> FragmentStatistics;
-
-    /// As [`Site::answers_queries`](crate::site::Site::answers_queries).
-    fn answers_queries(&self, site: SiteId) -> bool;
-
-    /// The statement that a query is at a site.
-    ///
-    /// # Errors
-    /// As [`Site::statement`](crate::site::Site::statement).
-    fn statement(&self, site: SiteId, query: &SiteQuery) -> Result<String>;
-
-    /// The tables of a schema of a site, for adopting them.
-    ///
-    /// # Errors
-    /// Those of [`Site::tables`](crate::site::Site::tables).
-    async fn site_tables(&self, site: SiteId, schema: &str) -> Result<Vec<SiteTable>> {
-        Err(Error::unsupported(format!("tables of schema \"{schema}\" of site {site} are not supported")))
-    }
-
-    /// Moves a fragment, with those that correspond to it, to another site while it is used. What was begun goes on without the caller.
-    ///
-    /// # Errors
-    /// Those of [`Catalog::apply`]; what ended the move, if it is waited for.
-    async fn move_fragment(&self, order: MoveOrder) -> Result<()> {
-        Err(Error::unsupported(format!("moving fragment \"{}\" is not supported", order.fragment)))
-    }
-
-    /// Gives a move up: the new copy is dropped.
-    ///
-    /// # Errors
-    /// `NotInPrerequisiteState`: the fragment is not being moved.
-    async fn cancel_move(&self, table: &str, fragment: &str) -> Result<()> {
-        Err(Error::unsupported(format!("moving fragment \"{fragment}\" of table \"{table}\" is not supported")))
-    }
-
-    /// Rebuilds a replica or accepts a loss of data, and returns a sentence about each fragment that it has changed.
-    ///
-    /// # Errors
-    /// `NotInPrerequisiteState`: there is no good replica to rebuild from, or nothing is lost; `SiteUnavailable`.
-    async fn repair(&self, _repair: Repair) -> Result<Vec<String>> {
-        Err(Error::unsupported("repairing fragments is not supported"))
-    }
-
-    /// Copies that are being built, or set aside, and how the last ones have ended, for `atoll.moves`.
-    async fn moves(&self) -> Vec<MoveInfo> {
-        vec![]
-    }
-
-    /// What splits and merges fragments, if anything does.
-    fn splitter(&self) -> Option<Arc<dyn Splitter>> {
-        None
-    }
-
-    /// The replica groups, for `atoll.groups`. One whose driver does not answer is shown with that problem.
-    async fn groups(&self) -> Vec<GroupInfo> {
-        vec![]
-    }
-
-    /// The copies of leaderless tables, and their stand-ins, by fragment.
-    async fn leaderless_copies(&self) -> Vec<CopyInfo> {
-        vec![]
-    }
-
-    /// What conflicts have discarded of a leaderless table.
-    async fn lost_updates(&self, _table: RelationId) -> Vec<LostUpdate> {
-        vec![]
-    }
-
-    /// Whether all copies of a leaderless table's fragment are known to have what a clock covers.
-    fn is_everywhere(&self, _fragment: FragmentId, _clock: &Clock) -> bool {
-        true
-    }
-
-    /// Finds out which member should lead a replica group, by a policy or by the group's own, and returns when that one does.
-    ///
-    /// # Errors
-    /// `UndefinedObject`: there is no such group; `InvalidParameterValue`: no such policy; `SiteUnavailable`: no member can lead.
-    async fn elect(&self, group: &str, _policy: Option<&str>) -> Result<GroupElection> {
-        Err(Error::new(atoll_model::ErrorKind::UndefinedObject, format!("replica group \"{group}\" does not exist")))
-    }
-
-    /// Takes in the node that waits for that at this address (`host:port`), and returns when it has an embedded site.
-    ///
-    /// # Errors
-    /// `DuplicateObject`: there is a node of its number; `NotInPrerequisiteState`: it does not wait, or there is no cluster; `SiteUnavailable`: it is not reached, or takes long.
-    async fn add_node(&self, address: &str) -> Result<()> {
-        Err(Error::unsupported(format!("adding a node at {address}, where there is one")))
-    }
-
-    /// Moves fragments between embedded sites until all nodes have about as much, or a node has none. What was begun goes on without the caller.
-    ///
-    /// # Errors
-    /// `UndefinedObject`: there is no such node; `NotInPrerequisiteState`: what is at the node has no other place to go; what ended a move.
-    async fn rebalance(&self, order: RebalanceOrder) -> Result<()> {
-        let _ = order;
-        Err(Error::unsupported("moving fragments between nodes, where there is one"))
-    }
-
-    /// Waits until the copies at a site that is down are set aside.
-    ///
-    /// # Errors
-    /// `SiteUnavailable`: that was not possible in time.
-    async fn set_aside(&self, site: SiteId) -> Result<()> {
-        Err(Error::new(atoll_model::ErrorKind::SiteUnavailable, format!("site {site} is down")))
-    }
-
     /// Whether this node sees to what is done once for all nodes.
-    fn leads(&self) -> bool {
-        true
-    }
+    fn leads(&self) -> bool;
 
     /// The term of the nodes that run transactions; 0 for a process by itself. Sessions' advisory locks end with it.
-    fn term(&self) -> u64 {
-        0
-    }
-
-    /// The identity of this server's data directory, if it is known.
-    fn data_directory(&self) -> Option<DataDirectory> {
-        None
-    }
-
-    /// Takes an advisory lock for a session of this node, if no other session has one that does not go with it.
-    ///
-    /// # Errors
-    /// Those of asking the node that knows; `OutOfMemory`: there are too many.
-    async fn take_advisory(&self, lock: AdvisoryLock) -> Result<bool> {
-        let _ = lock;
-        Err(Error::unsupported("advisory locks are not supported"))
-    }
-
-    /// Gives advisory locks back, whether or not anybody awaits the answer: sessions of all nodes find them free then. What is no session's
-    /// any more is given back twice without harm.
-    fn give_advisory(&self, locks: Vec<AdvisoryLock>) -> BoxFuture<'static, ()> {
-        drop(locks);
-        Box::pin(std::future::ready(()))
-    }
+    fn term(&self) -> u64;
 
     /// The nodes of the cluster, for `atoll.nodes`; none, if this process is a database by itself.
-    fn nodes(&self) -> Vec<NodeInfo> {
-        vec![]
-    }
+    fn nodes(&self) -> Vec<NodeInfo>;
 
-    /// Transactions that are open now, or decided and not yet applied at every site, for `atoll.transactions`.
-    async fn transactions(&self) -> Vec<TransactionInfo>;
+    /// The identity of this server's data directory, if it is known.
+    fn data_directory(&self) -> Option<DataDirectory>;
 
-    /// Whether this node knows a site to be down.
-    fn is_down(&self, site: SiteId) -> bool {
-        let _ = site;
-        false
-    }
+    /// Whether all copies of a leaderless table's fragment are known to have what a clock covers.
+    fn is_everywhere(&self, fragment: FragmentId, clock: &Clock) -> bool;
 
-    /// Which transactions wait for locks of which, for `atoll.waits`. Asks the other nodes, and databases.
-    async fn waits(&self) -> Vec<(TransactionAt, TransactionAt)> {
-        vec![]
-    }
+    /// Returns the properties of sites.
+    fn sites(&self) -> Arc<dyn SiteInfo>;
 
-    /// Branches that are prepared at the sites now, for `atoll.in_doubt`. Asks every site.
-    async fn in_doubt(&self) -> Vec<InDoubt> {
-        vec![]
-    }
+    /// Returns the allocator of sequence values.
+    fn sequences(&self) -> Arc<dyn SequenceAllocator>;
 
-    /// The last transactions over several sites that have ended, the newest first, for `atoll.transactions_log`.
-    async fn transactions_log(&self) -> Vec<EndedTransaction> {
-        vec![]
-    }
+    /// Returns the advisory lock service.
+    fn advisory_locks(&self) -> Arc<dyn AdvisoryLocks>;
 
-    /// Ends what is prepared at the sites of a transaction whose decision nobody knows any more, as its name and `commit` say: the number of
-    /// branches that were ended.
-    ///
-    /// # Errors
-    /// `InvalidParameterValue` for what is no name; `UndefinedObject` when nothing of it is prepared; `NotInPrerequisiteState` when it was decided
-    /// otherwise, or will be without help; `SiteUnavailable` when not all sites can be asked.
-    async fn resolve(&self, name: &str, commit: bool) -> Result<u64> {
-        let _ = commit;
-        Err(Error::unsupported(format!("resolving transaction {name} is not supported")))
-    }
+    /// Returns the administrative commands.
+    fn maintenance(&self) -> Arc<dyn Maintenance>;
 
-    /// Compares what lies at the sites with the catalog, and copies with each other: of these tables, or of all. Each table is read
-    /// in a read-only transaction of its own, in which its definition cannot change. Dropping the stream ends it.
-    ///
-    /// # Errors
-    /// In the stream: `UndefinedTable`, `LockTimeout`. What concerns a single copy is a finding.
-    fn verify(&self, tables: Option<Vec<String>>) -> BoxStream<'static, Result<Verified>> {
-        let _ = tables;
-        stream::once(async { Err(Error::unsupported("verifying tables is not supported")) }).boxed()
-    }
+    /// Returns the source of the system views.
+    fn views(&self) -> Arc<dyn ClusterViews>;
+
+    /// Returns the service that splits and merges fragments.
+    fn splitter(&self) -> Arc<dyn Splitter>;
 }
 
 /// A node of the cluster, as another one knows it.

@@ -3,7 +3,7 @@
 //! The schema puts most fragments at one site. In a cluster of three nodes or more each of these gets a second copy, at the last node, which
 //! the schema leaves without a site of its own. Fewer nodes have no majority when one dies, so copies would be of no use there.
 
-use crate::client::{Client, ClientError};
+use atoll_cli::client::{Client, ClientError};
 
 /// Fragments that a single node has.
 const AT_ONE_NODE: &str = "SELECT r.fragment_id FROM atoll.replicas r JOIN atoll.sites s ON s.name = r.site \

@@ -18,15 +18,17 @@ use clap::Args;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use crate::client::{Client, ClientError, QueryResult, Target};
-use crate::config::{ConfigError, LogConfig, ServeConfig};
-use crate::load::pipeline::{Batch, Counters, LoadError, Loader, Reject, RejectSink};
-use crate::load::progress::{Measure, Progress};
-use crate::placement::{self, Placement, SiteArg, SiteError};
-use crate::serve::StopSignals;
-use crate::sql::{Format, Piece, Printer, Splitter, Style};
-use crate::wiring::{self, RunningServer, StartError};
-use crate::{build_info, logging, memory, serve, term};
+use crate::{build_info, logging, serve};
+use atoll_cli::client::{Client, ClientError, QueryResult, Target};
+use atoll_cli::signals::StopSignals;
+use atoll_cli::term;
+use atoll_server::config::{ConfigError, LogConfig, ServeConfig};
+use atoll_server::memory;
+use atoll_server::wiring::{self, RunningServer, StartError};
+use atoll_tools::load::pipeline::{Batch, Counters, LoadError, Loader, Reject, RejectSink};
+use atoll_tools::load::progress::{Measure, Progress};
+use atoll_tools::placement::{self, Placement, SiteArg, SiteError};
+use atoll_tools::sql::{Format, Piece, Printer, Splitter, Style};
 use nodes::{NodeError, Nodes};
 
 const SCHEMA: &str = include_str!("news/schema.sql");

@@ -11,11 +11,12 @@ use std::time::{Duration, Instant};
 
 use tokio::process::{Child, Command};
 
-use crate::client::{ClientError, Target};
-use crate::config::ServeConfig;
-use crate::free_port::free_port;
-use crate::units::ByteSize;
-use crate::{memory, term};
+use atoll_cli::client::{ClientError, Target};
+use atoll_cli::free_port::free_port;
+use atoll_cli::term;
+use atoll_server::config::ServeConfig;
+use atoll_server::memory;
+use atoll_server::units::ByteSize;
 
 /// How long the nodes may take to find together.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -76,7 +77,7 @@ impl Node {
         let (sql, http) =
             if id == 1 { (settled(config.sql_addr)?, settled(config.http_addr.first())?) } else { (free()?, free()?) };
         let mut command = Command::new(std::env::current_exe().map_err(failed)?);
-        command.env_remove(crate::systemd::NOTIFY_SOCKET);
+        command.env_remove(atoll_server::systemd::NOTIFY_SOCKET);
         command.arg("serve").arg("--node-id").arg(id.to_string());
         command.arg("--data").arg(data(&config.data, id));
         command.arg("--cluster-addr").arg(cluster.to_string());

@@ -1,11 +1,10 @@
 //! Applications as people use them: a folder of SQL files, started, asked, changed, killed, and removed.
 
+use atoll_e2e::http::request;
 use atoll_e2e::repository;
 use atoll_e2e::server::{PostgreSql, atoll_command, free_port};
 use serde_json::{Value, json};
 use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 use tempfile::TempDir;
@@ -89,16 +88,10 @@ impl Application {
         headers: &str,
         body: &str,
     ) -> Result<(u16, String), Box<dyn std::error::Error>> {
-        let mut stream = TcpStream::connect(("127.0.0.1", self.http))?;
-        let length = body.len();
-        write!(
-            stream,
-            "{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {length}\r\n{headers}\r\n{body}"
-        )?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        let (head, body) = answer.split_once("\r\n\r\n").ok_or("no answer")?;
-        Ok((head.split(' ').nth(1).ok_or("no status")?.parse()?, body.to_owned()))
+        let first = format!("{method} {path}");
+        let head: Vec<&str> = [first.as_str()].into_iter().chain(headers.lines()).collect();
+        let response = request(([127, 0, 0, 1], self.http).into(), &head, body.as_bytes())?;
+        Ok((response.status, response.text()))
     }
 
     fn json(&self, method: &str, path: &str, body: &Value) -> Result<(u16, Value), Box<dyn std::error::Error>> {

@@ -1,9 +1,8 @@
 //! The command line and the HTTP port of a real `atoll`.
 
+use atoll_e2e::http::request;
 use atoll_e2e::server::{Atoll, PostgreSql, Server, atoll_command, free_port};
 use serde_json::{Value, json};
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
@@ -139,32 +138,9 @@ fn a_file_has_the_first_password() -> Result<(), Box<dyn std::error::Error>> {
 
 /// One request; the status and the body.
 fn http(server: &Atoll, method: &str, path: &str, body: &str) -> (u16, String) {
-    let mut stream = TcpStream::connect(server.http_address()).expect("it listens");
-    stream.set_read_timeout(Some(Duration::from_secs(30))).expect("a timeout");
-    let length = body.len();
-    let request = format!(
-        "{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}"
-    );
-    stream.write_all(request.as_bytes()).expect("sent");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer");
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no head in {answer}"));
-    let status = head.split(' ').nth(1).and_then(|s| s.parse().ok()).unwrap_or_else(|| panic!("no status in {head}"));
-    let chunked = head.to_ascii_lowercase().contains("transfer-encoding: chunked");
-    (status, if chunked { unchunk(body) } else { body.to_string() })
-}
-
-fn unchunk(mut body: &str) -> String {
-    let mut text = String::new();
-    while let Some((size, rest)) = body.split_once("\r\n") {
-        let size = usize::from_str_radix(size.trim(), 16).unwrap_or(0);
-        if size == 0 || rest.len() < size {
-            break;
-        }
-        text += &rest[..size];
-        body = rest[size..].trim_start_matches("\r\n");
-    }
-    text
+    let head = [&format!("{method} {path}"), "Content-Type: application/json"];
+    let response = request(server.http_address(), &head, body.as_bytes()).expect("the server responds");
+    (response.status, response.text())
 }
 
 #[test]

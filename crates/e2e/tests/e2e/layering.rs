@@ -4,8 +4,11 @@
 //! table that nothing uses any more, so that they cannot grow stale. What a crate needs for its tests alone is free.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
 use std::process::Command;
 
+use regex::Regex;
 use serde_json::Value;
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;
@@ -19,15 +22,16 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("atoll-ports", &["atoll-macros", "atoll-model"]),
     ("atoll-storage", &["atoll-model"]),
     ("atoll-tls", &[]),
-    ("atoll-adapters", &["atoll-macros", "atoll-model", "atoll-ports", "atoll-storage", "atoll-tls"]),
+    ("atoll-http", &[]),
+    ("atoll-adapters", &["atoll-macros", "atoll-model", "atoll-ports", "atoll-storage", "atoll-tls", "atoll-http"]),
     ("atoll-node", &["atoll-macros", "atoll-model", "atoll-ports", "atoll-protocol"]),
     ("atoll-peers", &["atoll-macros", "atoll-model", "atoll-ports", "atoll-protocol", "atoll-storage"]),
     ("atoll-query", &["atoll-macros", "atoll-model", "atoll-ports"]),
     ("atoll-front", &["atoll-macros", "atoll-model", "atoll-ports"]),
     ("atoll-cli", &["atoll-tls"]),
-    ("atoll-bench", &["atoll-model", "atoll-cli"]),
+    ("atoll-bench", &["atoll-model", "atoll-cli", "atoll-http"]),
     (
-        "atoll",
+        "atoll-server",
         &[
             "atoll-macros",
             "atoll-model",
@@ -39,56 +43,62 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "atoll-peers",
             "atoll-query",
             "atoll-front",
-            "atoll-cli",
+        ],
+    ),
+    ("atoll-tools", &["atoll-bench", "atoll-cli", "atoll-http", "atoll-model", "atoll-server"]),
+    (
+        "atoll",
+        &[
+            "atoll-adapters",
             "atoll-bench",
+            "atoll-cli",
+            "atoll-front",
+            "atoll-model",
+            "atoll-peers",
+            "atoll-ports",
+            "atoll-server",
+            "atoll-tools",
         ],
     ),
     ("atoll-client", &["atoll-model"]),
     // A black box: it can find out what a user could find out.
-    ("atoll-e2e", &[]),
+    ("atoll-e2e", &["atoll-http"]),
 ];
 
 /// Heavy dependencies, and the only crates of ours that may have them, through whatever path.
 const CONFINED: &[(&str, &[&str])] = &[
-    ("datafusion", &["atoll-query", "atoll"]),
-    ("sqlparser", &["atoll-query", "atoll"]),
-    ("moka", &["atoll-storage", "atoll-adapters", "atoll-peers", "atoll-query", "atoll"]),
-    ("fjall", &["atoll-storage", "atoll-adapters", "atoll-peers", "atoll"]),
-    ("fs4", &["atoll-storage", "atoll-adapters", "atoll-peers", "atoll"]),
-    ("openraft", &["atoll-peers", "atoll"]),
-    ("tonic", &["atoll-adapters", "atoll"]),
-    ("axum", &["atoll-front", "atoll-bench", "atoll"]),
+    ("datafusion", &["atoll-query"]),
+    ("sqlparser", &["atoll-query"]),
+    ("moka", &["atoll-storage", "atoll-adapters", "atoll-peers", "atoll-query"]),
+    ("fjall", &["atoll-storage", "atoll-adapters", "atoll-peers"]),
+    ("fs4", &["atoll-storage", "atoll-adapters", "atoll-peers"]),
+    ("openraft", &["atoll-peers"]),
+    ("tonic", &["atoll-adapters"]),
+    ("axum", &["atoll-front", "atoll-bench"]),
     // DataFusion depends on object_store, whose S3 client brings these three into its build.
-    ("hyper", &["atoll-adapters", "atoll-front", "atoll-query", "atoll-bench", "atoll"]),
-    ("rustls", &["atoll-adapters", "atoll-front", "atoll-query", "atoll-tls", "atoll-cli", "atoll-bench", "atoll"]),
-    ("reqwest", &["atoll-adapters", "atoll-query", "atoll"]),
-    ("utoipa", &["atoll-front", "atoll"]),
-    ("metrics-exporter-prometheus", &["atoll-front", "atoll"]),
-    ("deadpool", &["atoll-adapters", "atoll"]),
-    ("rdkafka", &["atoll-adapters", "atoll-bench", "atoll"]),
-    ("redis", &["atoll-adapters", "atoll"]),
-    ("mysql_async", &["atoll-adapters", "atoll"]),
-    ("tokio-postgres", &["atoll-adapters", "atoll-client", "atoll-cli", "atoll-bench", "atoll"]),
+    ("hyper", &["atoll-http", "atoll-e2e", "atoll-adapters", "atoll-front", "atoll-query", "atoll-bench"]),
+    ("rustls", &["atoll-adapters", "atoll-front", "atoll-query", "atoll-tls", "atoll-cli", "atoll-bench"]),
+    ("reqwest", &["atoll-adapters", "atoll-query"]),
+    ("utoipa", &["atoll-front"]),
+    ("metrics-exporter-prometheus", &["atoll-front"]),
+    ("deadpool", &["atoll-adapters"]),
+    ("rdkafka", &["atoll-adapters", "atoll-bench"]),
+    ("redis", &["atoll-adapters"]),
+    ("mysql_async", &["atoll-adapters"]),
+    ("tokio-postgres", &["atoll-adapters", "atoll-client", "atoll-cli", "atoll-bench"]),
     // openraft has its options from it.
-    ("clap", &["atoll-peers", "atoll-bench", "atoll"]),
-    ("tpchgen", &["atoll-bench", "atoll"]),
-    ("arrow-cast", &["atoll-front", "atoll-query", "atoll"]),
+    ("clap", &["atoll-peers", "atoll-bench"]),
+    ("tpchgen", &["atoll-bench"]),
+    ("arrow-cast", &["atoll-front", "atoll-query"]),
     (
         "arrow-array",
-        &[
-            "atoll-ports",
-            "atoll-storage",
-            "atoll-adapters",
-            "atoll-node",
-            "atoll-peers",
-            "atoll-query",
-            "atoll-front",
-            "atoll",
-        ],
+        &["atoll-ports", "atoll-storage", "atoll-adapters", "atoll-node", "atoll-peers", "atoll-query", "atoll-front"],
     ),
     (
         "tokio",
         &[
+            "atoll-http",
+            "atoll-e2e",
             "atoll-ports",
             "atoll-storage",
             "atoll-adapters",
@@ -100,10 +110,15 @@ const CONFINED: &[(&str, &[&str])] = &[
             "atoll-tls",
             "atoll-cli",
             "atoll-bench",
-            "atoll",
         ],
     ),
 ];
+
+/// The crates that assemble a server. They may contain every dependency.
+const TOP_LAYER: &[&str] = &["atoll-server", "atoll-tools", "atoll"];
+
+/// The crates whose top-level modules must not import each other in a cycle.
+const ACYCLIC: &[&str] = &["node"];
 
 /// Families of crates of which the tree has one version: their types cross the borders between crates.
 const ONE_VERSION: &[&str] = &["arrow", "datafusion", "sqlparser", "tokio", "postgres-protocol", "rustls"];
@@ -214,7 +229,7 @@ fn heavy_dependencies_stay_where_they_are() -> TestResult {
         if !tree.versions.contains_key(*heavy) {
             wrong.push(format!("CONFINED names {heavy}, which nothing uses"));
         }
-        for name in tree.ours.keys() {
+        for name in tree.ours.keys().filter(|name| !TOP_LAYER.contains(&name.as_str())) {
             match (homes.contains(&name.as_str()), tree.all(name).contains(heavy)) {
                 (false, true) => wrong.push(format!("{name} must not be built with {heavy}")),
                 (true, false) => wrong.push(format!("{name} is no longer built with {heavy}: take it out of CONFINED")),
@@ -255,4 +270,89 @@ fn shared_types_come_in_one_version() -> TestResult {
         }
     }
     report(&wrong)
+}
+
+/// Maps each top-level module to the top-level modules that it imports.
+type Imports = BTreeMap<String, BTreeSet<String>>;
+
+/// Returns the code of a source file, or of all files in a directory, without comments and unit tests.
+fn code(path: &Path) -> std::io::Result<String> {
+    if path.file_stem().is_some_and(|name| name == "tests") {
+        return Ok(String::new());
+    }
+    if path.is_dir() {
+        return fs::read_dir(path)?.map(|entry| code(&entry?.path())).collect();
+    }
+    let text = if path.extension().is_some_and(|extension| extension == "rs") {
+        fs::read_to_string(path)?
+    } else {
+        String::new()
+    };
+    let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    Ok(text.lines().filter(|line| !line.trim_start().starts_with("//")).flat_map(|line| [line, "\n"]).collect())
+}
+
+/// Reads the imports between the top-level modules in the directory `source`.
+fn imports(source: &Path) -> Result<Imports, Box<dyn std::error::Error>> {
+    let word = Regex::new(r"\w+")?;
+    let library = code(&source.join("lib.rs"))?;
+    // `crate::Name` refers to the module from which `lib.rs` re-exports the name.
+    let mut module_of = BTreeMap::new();
+    for export in Regex::new(r"use (\w+)::([^;]+);")?.captures_iter(&library) {
+        module_of.extend(word.find_iter(&export[2]).map(|name| (name.as_str().to_owned(), export[1].to_owned())));
+    }
+    let (path, first_segment) = (Regex::new(r"crate::(\w+|\{[^;]+)")?, Regex::new(r"(\w+)(?:::\w+)*(?:::\{[^}]*\})?")?);
+    let mut imports = Imports::new();
+    for entry in fs::read_dir(source)? {
+        let entry = entry?.path();
+        let module = entry.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        for import in path.captures_iter(&code(&entry)?) {
+            for segment in first_segment.captures_iter(&import[1]) {
+                let target = module_of.get(&segment[1]).map_or(&segment[1], String::as_str);
+                if target != module {
+                    imports.entry(module.clone()).or_default().insert(target.to_owned());
+                }
+            }
+        }
+    }
+    Ok(imports)
+}
+
+/// Returns the modules that are part of an import cycle, or lie on a path between two cycles.
+fn cycles(mut imports: Imports) -> Imports {
+    loop {
+        let before = imports.clone();
+        imports.values_mut().for_each(|targets| targets.retain(|target| before.contains_key(target)));
+        imports.retain(|module, targets| !targets.is_empty() && before.values().any(|other| other.contains(module)));
+        if imports == before {
+            return imports;
+        }
+    }
+}
+
+#[test]
+fn top_level_modules_have_no_import_cycles() -> TestResult {
+    for name in ACYCLIC {
+        let imports = imports(&atoll_e2e::repository().join("crates").join(name).join("src"))?;
+        assert!(imports.len() > 10, "found too few modules in {name}: {imports:?}");
+        assert_eq!(cycles(imports), Imports::new(), "the modules of {name} import each other");
+    }
+    Ok(())
+}
+
+#[test]
+fn finds_import_cycle_through_groups_and_reexports() -> TestResult {
+    let source = tempfile::tempdir()?;
+    fs::create_dir(source.path().join("b"))?;
+    for (file, text) in [
+        ("lib.rs", "pub use a::A;"),
+        ("a.rs", "use crate::{b::{B, d}, c};"),
+        ("b/inner.rs", "fn f(_: crate::A) {}"),
+        ("c.rs", "// use crate::a;"),
+        ("d.rs", "use crate::a;"),
+    ] {
+        fs::write(source.path().join(file), text)?;
+    }
+    assert_eq!(cycles(imports(source.path())?).into_keys().collect::<Vec<_>>(), ["a", "b"]);
+    Ok(())
 }

@@ -1,10 +1,9 @@
 //! Privileges at the entrances: another user's connection, both protocols, COPY, HTTP, and a restart.
 
 use atoll_e2e::asking::run;
+use atoll_e2e::http::{Answer, request};
 use atoll_e2e::server::{Atoll, Server as _};
 use atoll_e2e::wire::{Client, Protocol};
-use std::io::{Read, Write};
-use std::net::TcpStream;
 
 fn connect(server: &Atoll, user: &str) -> Client {
     Client::connect(server.address(), user, "atoll").unwrap_or_else(|e| panic!("{user}: {e}"))
@@ -21,18 +20,10 @@ fn refused(client: &mut Client, sql: &str) -> String {
 }
 
 /// The answer of `/query` to a user without a password, whose name and colon in Base64 this is.
-fn over_http(server: &Atoll, user: &str, sql: &str) -> String {
+fn over_http(server: &Atoll, user: &str, sql: &str) -> Answer {
     let body = format!("{{\"query\":\"{sql}\"}}");
-    let mut stream = TcpStream::connect(server.http_address()).unwrap_or_else(|e| panic!("HTTP: {e}"));
-    let request = format!(
-        "POST /query HTTP/1.1\r\nHost: localhost\r\nAuthorization: Basic {user}\r\nContent-Type: application/json\r\n\
-         Content-Length: {}\r\nConnection: close\r\n\r\n{body}",
-        body.len()
-    );
-    stream.write_all(request.as_bytes()).unwrap_or_else(|e| panic!("HTTP: {e}"));
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap_or_else(|e| panic!("HTTP: {e}"));
-    answer
+    let head = ["POST /query", &format!("Authorization: Basic {user}"), "Content-Type: application/json"];
+    request(server.http_address(), &head, body.as_bytes()).unwrap_or_else(|e| panic!("HTTP: {e}"))
 }
 
 #[test]
@@ -49,15 +40,15 @@ fn every_entrance_asks() {
     assert!(bob.copy_out("COPY t TO STDOUT").is_err());
     assert!(bob.copy_in("COPY t FROM STDIN", b"2\t20\n").is_err());
     let bobs = "Ym9iOg==";
-    assert!(over_http(&server, bobs, "SELECT n FROM t").contains("\"sqlstate\":\"42501\""));
+    assert!(over_http(&server, bobs, "SELECT n FROM t").text().contains("\"sqlstate\":\"42501\""));
 
     run(&mut atoll, "GRANT SELECT ON t TO bob");
     for protocol in [Protocol::Simple, Protocol::Extended] {
         let reply = bob.run("SELECT n FROM t WHERE id = 1", protocol).unwrap_or_else(|e| panic!("{e}"));
         assert_eq!(reply.scalar(), Some("10"));
     }
-    assert!(over_http(&server, bobs, "SELECT n FROM t").starts_with("HTTP/1.1 200"));
-    assert!(over_http(&server, bobs, "DELETE FROM t").contains("\"sqlstate\":\"42501\""));
+    assert_eq!(over_http(&server, bobs, "SELECT n FROM t").status, 200);
+    assert!(over_http(&server, bobs, "DELETE FROM t").text().contains("\"sqlstate\":\"42501\""));
 
     // What was granted is still so afterwards, and nothing else.
     server.kill();

@@ -11,7 +11,6 @@ use atoll_ports::site::Branch;
 use atoll_protocol::TransactionId;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 const FORMAT: u32 = 1;
 
@@ -39,12 +38,6 @@ impl Entry {
     fn key(&self) -> Vec<u8> {
         [persist::HISTORY, format!("{:020}/{}", self.ended.max(0), self.transaction).as_bytes()].concat()
     }
-}
-
-/// Microseconds since 1970.
-pub(crate) fn now() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
 }
 
 /// The entries, the oldest first, and which of them the store has.

@@ -3,7 +3,8 @@
 //! Invariant: a branch is ended by hand only if neither this node nor a decision that it knows of says what is to become of it.
 
 use super::Coordinator;
-use super::history::{self, Entry};
+use super::history::Entry;
+use crate::time::wall_clock;
 use atoll_model::{Error, ErrorKind, ParticipantId, Result, SiteEngine, Timestamp};
 use atoll_ports::cluster::{EndedTransaction, InDoubt, TransactionInfo, TransactionState};
 use atoll_ports::site::{PreparedBranch, Site};
@@ -32,7 +33,7 @@ impl Coordinator {
     pub(super) fn activate(&self, number: u64, participants: Vec<ParticipantId>) -> TransactionId {
         let sequence = self.sequence.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let id = TransactionId { cluster: self.cluster, coordinator: self.me, sequence };
-        let (began, state, pending) = (history::now(), TransactionState::Preparing, BTreeSet::new());
+        let (began, state, pending) = (wall_clock(), TransactionState::Preparing, BTreeSet::new());
         self.active.lock().insert(id, Running { number, participants, began, state, pending, timestamp: None });
         id
     }
@@ -70,7 +71,7 @@ impl Coordinator {
             Some(running) => (running.participants.clone(), Some(running.began), running.timestamp),
             None => return,
         };
-        let (ended, timestamp) = (history::now(), timestamp.filter(|_| committed));
+        let (ended, timestamp) = (wall_clock(), timestamp.filter(|_| committed));
         self.forgotten.note(Entry { transaction: id, committed, participants, began, ended, reason, timestamp });
     }
 
@@ -81,7 +82,7 @@ impl Coordinator {
             committed: true,
             participants: decision.prepared.clone(),
             began: None,
-            ended: history::now(),
+            ended: wall_clock(),
             reason: Some("finished after a restart".into()),
             timestamp: decision.timestamp,
         });
@@ -94,7 +95,7 @@ impl Coordinator {
             committed: commit,
             participants: at,
             began: None,
-            ended: history::now(),
+            ended: wall_clock(),
             reason: Some(why.to_owned()),
             timestamp: None,
         });

@@ -3,10 +3,11 @@
 //! Invariants: a copy is set aside by a durable change of the catalog, before any write leaves it out; it is never the last that serves; it
 //! comes back by being built, like a new one.
 
-use super::patience;
-use crate::node::Node;
+use crate::context::NodeContext;
+use crate::serving::maintenance_options;
+use crate::transaction::Txn;
 use atoll_model::{CatalogCommand, Error, ErrorKind, NodeId, Result, SiteId};
-use atoll_ports::cluster::{Cluster as _, NodeInfo, Transaction as _};
+use atoll_ports::cluster::{NodeInfo, Transaction as _};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +16,13 @@ use std::time::Duration;
 const WAIT: Duration = Duration::from_secs(10);
 
 /// Sets aside what was found to be down, and brings back what is there again. `told`: sites of which the log says already that it does not work.
-pub(super) async fn once(node: &Arc<Node>, told: &mut BTreeSet<SiteId>) {
-    let down: Vec<SiteId> = node.copies.down.lock().iter().copied().collect();
+pub(super) async fn once(node: &Arc<NodeContext>, told: &mut BTreeSet<SiteId>) {
+    let down: Vec<SiteId> = node.serving.down.lock().iter().copied().collect();
     for site in down {
         let outcome = set(node, site).await;
         match outcome {
             Ok(()) => {
-                node.copies.down.lock().remove(&site);
+                node.serving.down.lock().remove(&site);
                 told.remove(&site);
             }
             Err(error) if told.insert(site) => {
@@ -29,9 +30,9 @@ pub(super) async fn once(node: &Arc<Node>, told: &mut BTreeSet<SiteId>) {
             }
             Err(_) => {}
         }
-        node.copies.settled.notify_waiters();
+        node.serving.settled.notify_waiters();
     }
-    let definitions = node.definitions.load_full();
+    let definitions = node.catalog.current.load_full();
     let fragments = definitions.tables.values().flat_map(|t| &t.fragments);
     let behind = fragments.filter(|f| !f.lost).flat_map(|f| f.behind.keys().copied());
     for site in behind.collect::<BTreeSet<_>>() {
@@ -50,8 +51,8 @@ pub(super) async fn once(node: &Arc<Node>, told: &mut BTreeSet<SiteId>) {
     }
 }
 
-async fn set(node: &Arc<Node>, site: SiteId) -> Result<()> {
-    let definitions = node.definitions.load_full();
+async fn set(node: &Arc<NodeContext>, site: SiteId) -> Result<()> {
+    let definitions = node.catalog.current.load_full();
     let Some(name) = definitions.sites.get(&site).map(|s| s.name.clone()) else { return Ok(()) };
     if !definitions.can_set_behind(site, false) {
         return Ok(());
@@ -71,33 +72,33 @@ async fn set(node: &Arc<Node>, site: SiteId) -> Result<()> {
 }
 
 /// Whether a node was stopped in order.
-fn has_left(node: &Node, which: Option<NodeId>) -> bool {
-    node.nodes().iter().any(|info| Some(info.node) == which && info.state == NodeInfo::LEFT)
+fn has_left(node: &Arc<NodeContext>, which: Option<NodeId>) -> bool {
+    node.sites.nodes().iter().any(|info| Some(info.node) == which && info.state == NodeInfo::LEFT)
 }
 
-pub(super) async fn change(node: &Arc<Node>, command: CatalogCommand) -> Result<()> {
-    let txn = node.begin_own(patience());
+pub(super) async fn change(node: &Arc<NodeContext>, command: CatalogCommand) -> Result<()> {
+    let txn = Txn::begin(node, maintenance_options());
     txn.apply(command).await?;
-    let _serving = node.change_serving().await?;
+    let _serving = node.serving.change_serving().await?;
     txn.commit().await.map(|_| ())
 }
 
 /// Waits until the copies at a site are set aside, or the site is back.
-pub(crate) async fn set_aside(node: &Node, site: SiteId) -> Result<()> {
-    node.copies.report_down(site);
+pub(crate) async fn set_aside(node: &Arc<NodeContext>, site: SiteId) -> Result<()> {
+    node.serving.queue_down_site(site);
     let done = async {
         loop {
-            let settled = node.copies.settled.notified();
+            let settled = node.serving.settled.notified();
             tokio::pin!(settled);
             settled.as_mut().enable();
-            if !node.copies.down.lock().contains(&site) {
+            if !node.serving.down.lock().contains(&site) {
                 return;
             }
             settled.await;
         }
     };
     tokio::time::timeout(WAIT, done).await.map_err(|_| {
-        let name = node.definitions.load().site_name(site);
+        let name = node.catalog.current.load().site_name(site);
         Error::new(
             ErrorKind::SiteUnavailable,
             format!("site \"{name}\" is down, and its copies could not be set aside"),

@@ -7,14 +7,15 @@
 //! Invariant: a step spreads a table better, or the bytes where that leaves all tables as well spread as they are, or makes a node emptier; so there is a last
 //! one.
 
-use super::{PERIOD, aside, cancel_move, move_fragment};
-use crate::groups;
-use crate::node::Node;
+use super::{PERIOD, ReplicaManager, aside, cancel_move, evacuate, move_fragment};
+use crate::context::NodeContext;
+use crate::serving::maintenance_options;
 use crate::term::Question;
+use crate::transaction::Txn;
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, Fragment, Fragmentation, NodeId, Result, Site, SiteEngine, SiteId, Table,
 };
-use atoll_ports::cluster::{Cluster as _, MoveOrder, NodeInfo, RebalanceOrder, Transaction as _};
+use atoll_ports::cluster::{MoveOrder, NodeInfo, RebalanceOrder, SiteInfo, Transaction as _};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,31 +49,31 @@ struct Step {
 }
 
 /// Does what an order says, or has the node do it that leads.
-pub(crate) async fn rebalance(node: &Node, order: RebalanceOrder) -> Result<()> {
-    if let Some(term) = node.follows() {
+pub(crate) async fn rebalance(manager: &Arc<ReplicaManager>, order: RebalanceOrder) -> Result<()> {
+    if let Some(term) = manager.node.role.follows() {
         let RebalanceOrder { leaving, remove, wait } = order;
         let question = Question::Rebalance { leaving, remove, wait };
         return term.ask_within(term.links().lead(), &question, LONG).await;
     }
-    let known = node.nodes();
+    let known = manager.node.sites.nodes();
     if known.is_empty() {
         return Err(alone());
     }
-    let node = node.handle();
+    let manager = manager.clone();
     let mut lost = None;
     if let Some(leaving) = order.leaving {
         let is_gone = is_lost(&known, leaving, order.remove)?;
-        groups::check_spare_nodes(&node, leaving)?;
+        evacuate::check_spare_nodes(&manager.node, leaving)?;
         if is_gone {
-            give_up(&node, leaving).await?;
+            give_up(&manager.node, leaving).await?;
             lost = Some(leaving);
         }
     }
     if order.wait {
-        return run(&node, order, lost).await;
+        return run(&manager, order, lost).await;
     }
     tokio::spawn(async move {
-        if let Err(error) = run(&node, order, lost).await {
+        if let Err(error) = run(&manager, order, lost).await {
             tracing::warn!(?order, %error, "fragments could not all be moved between nodes");
         }
     });
@@ -106,8 +107,8 @@ fn is_lost(known: &[NodeInfo], leaving: NodeId, remove: bool) -> Result<bool> {
 ///
 /// # Errors
 /// `NotInPrerequisiteState`: some are the only ones.
-async fn give_up(node: &Arc<Node>, leaving: NodeId) -> Result<()> {
-    let catalog = node.catalog();
+async fn give_up(node: &Arc<NodeContext>, leaving: NodeId) -> Result<()> {
+    let catalog = node.catalog.latest();
     let lost: Vec<&Arc<Site>> = sites_at(&catalog, leaving).collect();
     let is_gone = |fragment: &Fragment| fragment.replicas.iter().all(|site| lost.iter().any(|lost| lost.id == *site));
     let gone = |table: &&Arc<Table>| table.fragments.iter().any(is_gone);
@@ -126,12 +127,18 @@ async fn give_up(node: &Arc<Node>, leaving: NodeId) -> Result<()> {
 }
 
 /// Moves one fragment after the other. `lost`: the node that is emptied is down, and its copies are set aside.
-async fn run(node: &Arc<Node>, order: RebalanceOrder, lost: Option<NodeId>) -> Result<()> {
+async fn run(manager: &ReplicaManager, order: RebalanceOrder, lost: Option<NodeId>) -> Result<()> {
     loop {
-        let nodes: BTreeSet<NodeId> =
-            node.nodes().iter().filter(|info| info.state == NodeInfo::ALIVE).map(|info| info.node).collect();
-        let catalog = node.catalog();
-        let units = units(node, &catalog, lost);
+        let nodes: BTreeSet<NodeId> = manager
+            .node
+            .sites
+            .nodes()
+            .iter()
+            .filter(|info| info.state == NodeInfo::ALIVE)
+            .map(|info| info.node)
+            .collect();
+        let catalog = manager.node.catalog.latest();
+        let units = units(&manager.node, &catalog, lost);
         let step = match order.leaving {
             None => level(&units, &nodes),
             Some(leaving) => empty(&units, &nodes, leaving)?,
@@ -152,10 +159,10 @@ async fn run(node: &Arc<Node>, order: RebalanceOrder, lost: Option<NodeId>) -> R
         };
         tokio::select! {
             biased;
-            moved = move_fragment(node, order) => moved?,
+            moved = move_fragment(manager, order) => moved?,
             // The node may hold writes that no other has, so giving it up takes another statement.
-            down = wait_until_down(node, from), if needs_source => {
-                if let Err(error) = cancel_move(node, &unit.table, &unit.fragment).await {
+            down = wait_until_down(&manager.node, from), if needs_source => {
+                if let Err(error) = cancel_move(&manager.node, &unit.table, &unit.fragment).await {
                     tracing::warn!(fragment = unit.fragment, %error, "could not cancel a move from a lost node");
                 }
                 return Err(down);
@@ -163,18 +170,18 @@ async fn run(node: &Arc<Node>, order: RebalanceOrder, lost: Option<NodeId>) -> R
         }
     }
     if let Some(leaving) = order.leaving {
-        groups::replace_members(node, leaving).await?;
+        evacuate::replace_members(&manager.node, leaving).await?;
     }
     match order.leaving.filter(|_| order.remove) {
-        Some(leaving) => remove(node, leaving).await,
+        Some(leaving) => remove(manager, leaving).await,
         None => Ok(()),
     }
 }
 
 /// Waits until a node that is being emptied is down, and returns the error that reports it.
-async fn wait_until_down(node: &Node, leaving: NodeId) -> Error {
+async fn wait_until_down(node: &Arc<NodeContext>, leaving: NodeId) -> Error {
     loop {
-        let known = node.nodes();
+        let known = node.sites.nodes();
         if let (Ok(true), Err(error)) = (is_lost(&known, leaving, true), is_lost(&known, leaving, false)) {
             return error;
         }
@@ -183,14 +190,14 @@ async fn wait_until_down(node: &Node, leaving: NodeId) -> Error {
 }
 
 /// Drops the sites of a node that has nothing left, and takes it out of the cluster.
-async fn remove(node: &Arc<Node>, leaving: NodeId) -> Result<()> {
-    let catalog = node.catalog();
-    let txn = node.begin_own(super::patience());
+async fn remove(manager: &ReplicaManager, leaving: NodeId) -> Result<()> {
+    let catalog = manager.node.catalog.latest();
+    let txn = Txn::begin(&manager.node, maintenance_options());
     for site in sites_at(&catalog, leaving) {
         txn.apply(CatalogCommand::DropSite { name: site.name.clone() }).await?;
     }
     txn.commit().await?;
-    if let (Some(term), Some(lead)) = (&node.term, &node.lead) {
+    if let (Some(term), Some(lead)) = (&manager.node.role.term, &manager.lead) {
         term.links().remove(leaving).await?;
         lead.dismiss(leaving);
     }
@@ -208,7 +215,7 @@ fn sites_at(catalog: &Catalog, node: NodeId) -> impl Iterator<Item = &Arc<Site>>
 }
 
 /// What can be moved; of a `lost` node also copies that are set aside.
-fn units(node: &Node, catalog: &Catalog, lost: Option<NodeId>) -> Vec<Unit> {
+fn units(node: &Arc<NodeContext>, catalog: &Catalog, lost: Option<NodeId>) -> Vec<Unit> {
     let is_root = |table: &&Arc<Table>| !matches!(table.fragmentation, Fragmentation::Derived { .. });
     let node_of = |site: &SiteId| Some((catalog.sites.get(site)?.node()?, *site));
     let is_lost = |site: &SiteId| lost.is_some() && node_of(site).map(|(node, _)| node) == lost;
@@ -222,7 +229,7 @@ fn units(node: &Node, catalog: &Catalog, lost: Option<NodeId>) -> Vec<Unit> {
                 continue;
             }
             let bytes = |table: &&Arc<Table>| {
-                table.fragments.get(at).map_or(0, |fragment| node.statistics(table, fragment.id).bytes + FRAGMENT)
+                table.fragments.get(at).map_or(0, |fragment| node.sites.statistics(table, fragment.id).bytes + FRAGMENT)
             };
             units.push(Unit {
                 table: table.name.clone(),

@@ -5,11 +5,13 @@
 
 use super::chunk::{self, Outcome, Target};
 use super::course::{self, Course, Pace, Pass};
-use super::{Copy, Standing, patience, recreate};
-use crate::coordinator;
+use super::{Copy, ReplicaManager, Standing, recreate};
+use crate::context::NodeContext;
 use crate::definitions::Definitions;
-use crate::node::Node;
 use crate::persist;
+use crate::serving::maintenance_options;
+use crate::time::wall_clock;
+use crate::transaction::Txn;
 use atoll_model::{Building, Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, Result, Table};
 use atoll_ports::cluster::{MoveInfo, Transaction as _};
 use atoll_ports::site::BranchOptions;
@@ -56,35 +58,35 @@ fn members(definitions: &Definitions, (fragment, site): Copy) -> Vec<Member> {
 }
 
 /// Builds until the copies serve, are given up, or cannot be built.
-pub(super) async fn run(node: Weak<Node>, copy: Copy) {
+pub(super) async fn run(manager: Weak<ReplicaManager>, copy: Copy) {
     let (mut failures, mut pace) = (0, Pace::default());
     loop {
         let (settled, pause) = {
-            let Some(node) = node.upgrade() else { return };
-            let pause = match step(&node, copy, &mut pace).await {
+            let Some(manager) = manager.upgrade() else { return };
+            let pause = match step(&manager, copy, &mut pace).await {
                 Ok(Step::On) => {
                     failures = 0;
                     Duration::ZERO
                 }
                 Ok(Step::Later(pause)) => pause,
-                Ok(Step::End) => return end(&node, copy),
+                Ok(Step::End) => return end(&manager, copy),
                 Err(error) if passes(&error) => {
                     tracing::info!(fragment = %copy.0, site = %copy.1, %error, "building a copy is held up");
-                    note(&node, copy, error, false);
+                    note(&manager, copy, error, false);
                     pace.slower();
                     failures += 1;
                     BACKOFF.after(failures)
                 }
                 Err(error) => {
                     tracing::error!(fragment = %copy.0, site = %copy.1, %error, "a copy cannot be built");
-                    note(&node, copy, error, true);
+                    note(&manager, copy, error, true);
                     // Whoever waits for the move is told; this task comes to its own pause afterwards.
-                    node.copies.settled.notify_waiters();
+                    manager.node.serving.settled.notify_waiters();
                     // Nothing more until it is given up.
                     AGAIN
                 }
             };
-            (node.copies.settled.clone(), pause)
+            (manager.node.serving.settled.clone(), pause)
         };
         if !pause.is_zero() {
             let _ = tokio::time::timeout(pause, settled.notified()).await;
@@ -114,37 +116,33 @@ enum Step {
     End,
 }
 
-async fn step(node: &Arc<Node>, copy: Copy, pace: &mut Pace) -> Result<Step> {
-    let members = members(&node.definitions.load(), copy);
+async fn step(manager: &ReplicaManager, copy: Copy, pace: &mut Pace) -> Result<Step> {
+    let members = members(&manager.node.catalog.current.load(), copy);
     if members.is_empty() {
         return Ok(Step::End);
     }
-    if node
-        .copies
-        .standing(copy)
-        .is_some_and(|s| s.failed && members.iter().any(|m| m.building.since == s.course.since))
-    {
+    if manager.standing(copy).is_some_and(|s| s.failed && members.iter().any(|m| m.building.since == s.course.since)) {
         return Ok(Step::Later(AGAIN));
     }
     for pass in [Pass::Copy, Pass::Verify] {
         for member in &members {
-            let mut course = course_of(node, member).await?;
+            let mut course = course_of(manager, member).await?;
             if course.pass != pass {
                 continue;
             }
             let began = Instant::now();
-            if let Some(replicator) = node.replicator.as_ref().filter(|_| member.table.leaderless().is_some()) {
+            if let Some(replicator) = manager.node.replicator.as_ref().filter(|_| member.table.leaderless().is_some()) {
                 // It fills itself from another copy; the switch has it catch up.
                 if replicator.standing_of(copy).await.is_err() {
                     return Ok(Step::Later(FILLING));
                 }
-                let rows = node.sites.get(copy.1)?.site.statistics(copy.0).rows;
-                keep(node, member.target, Course { pass: Pass::Done, rows, written: rows, ..course }).await?;
+                let rows = manager.node.sites.get(copy.1)?.site.statistics(copy.0).rows;
+                keep(manager, member.target, Course { pass: Pass::Done, rows, written: rows, ..course }).await?;
                 return Ok(Step::On);
             }
-            let outcome = match chunk::run(node, member.target, &course, *pace).await {
+            let outcome = match chunk::run(&manager.node, member.target, &course, *pace).await {
                 Err(error) if recreate::suggests_outdated_table(&error) => {
-                    return restart_with_new_table(node, member, error).await;
+                    return restart_with_new_table(manager, member, error).await;
                 }
                 outcome => outcome?,
             };
@@ -152,7 +150,7 @@ async fn step(node: &Arc<Node>, copy: Copy, pace: &mut Pace) -> Result<Step> {
                 Outcome::Done(progress) => {
                     pace.went(began.elapsed());
                     course.advance(progress);
-                    keep(node, member.target, course).await?;
+                    keep(manager, member.target, course).await?;
                     Ok(Step::On)
                 }
                 Outcome::Held => {
@@ -162,39 +160,39 @@ async fn step(node: &Arc<Node>, copy: Copy, pace: &mut Pace) -> Result<Step> {
                 Outcome::Gone => Ok(Step::On),
                 Outcome::Differs(error) if member.building.stale => {
                     tracing::error!(%error, "a copy that was to have caught up has not; it is gone through once more");
-                    keep(node, member.target, Course { began: course.began, ..fresh(member) }).await?;
-                    note(node, copy, error, false);
+                    keep(manager, member.target, Course { began: course.began, ..fresh(member) }).await?;
+                    note(manager, copy, error, false);
                     Ok(Step::Later(AGAIN))
                 }
                 Outcome::Differs(error) => Err(error),
             };
         }
     }
-    switch(node, &members).await?;
+    switch(&manager.node, &members).await?;
     Ok(Step::On)
 }
 
 /// Replaces a replica's missing or outdated table and starts its catch-up over. Returns `error` if the table is not
 /// the cause.
-async fn restart_with_new_table(node: &Arc<Node>, member: &Member, error: Error) -> Result<Step> {
+async fn restart_with_new_table(manager: &ReplicaManager, member: &Member, error: Error) -> Result<Step> {
     let Target { fragment, site, .. } = member.target;
-    if !recreate::needs_new_table(node, member.target).await? {
+    if !recreate::needs_new_table(&manager.node, member.target).await? {
         return Err(error);
     }
     // The checkpoint goes first, and durably: it must never claim rows that the table lacks.
-    let branch = node.home_branch().await?;
+    let branch = manager.node.home.branch().await?;
     persist::remove(&*branch, &persist::course(site, fragment))?;
     persist::require_durable(&*branch)?;
     branch.commit().await?;
-    node.copies.standing.lock().remove(&(fragment, site));
-    recreate::replace_table(node, member.target).await?;
+    manager.standing.lock().remove(&(fragment, site));
+    recreate::replace_table(&manager.node, member.target).await?;
     Ok(Step::On)
 }
 
 /// Has the copies serve.
-async fn switch(node: &Arc<Node>, members: &[Member]) -> Result<()> {
+async fn switch(node: &Arc<NodeContext>, members: &[Member]) -> Result<()> {
     let Some(Member { table, at, target, .. }) = members.first() else { return Ok(()) };
-    let txn = node.begin_own(BranchOptions { lock_timeout: Duration::from_secs(5), ..patience() });
+    let txn = Txn::begin(node, BranchOptions { lock_timeout: Duration::from_secs(5), ..maintenance_options() });
     let catalog = txn.catalog();
     let site = catalog.sites.get(&target.site).map_or_else(String::new, |s| s.name.clone());
     let fragment = table.fragments[*at].name.clone();
@@ -208,11 +206,11 @@ async fn switch(node: &Arc<Node>, members: &[Member]) -> Result<()> {
     })
     .await?;
     // Under the locks that the command has taken: nothing was set aside, and begun again, in between.
-    if !are_building(&node.definitions.load(), members) {
+    if !are_building(&node.catalog.current.load(), members) {
         return Ok(());
     }
     {
-        let _serving = node.change_serving().await?;
+        let _serving = node.serving.change_serving().await?;
         txn.commit().await?;
     }
     let moved = members.iter().any(|m| m.building.replaces.is_some());
@@ -230,8 +228,8 @@ fn are_building(catalog: &Catalog, members: &[Member]) -> bool {
 }
 
 /// Takes a copy's task out of the books.
-fn end(node: &Arc<Node>, copy: Copy) {
-    let definitions = node.definitions.load_full();
+fn end(manager: &ReplicaManager, copy: Copy) {
+    let definitions = manager.node.catalog.current.load_full();
     let fragment = definitions.fragment_by_id(copy.0);
     let mut gone = vec![copy];
     if let Some((table, at)) = fragment {
@@ -240,9 +238,9 @@ fn end(node: &Arc<Node>, copy: Copy) {
     }
     let paused = fragment.is_some_and(|(t, at)| t.fragments[at].behind.contains_key(&copy.1));
     let serves = fragment.is_some_and(|(t, at)| t.fragments[at].replicas.contains(&copy.1));
-    let standing = node.copies.standing(copy);
+    let standing = manager.standing(copy);
     if let (Some((table, at)), Some(standing), false) = (fragment, standing, paused) {
-        let mut ended = node.copies.ended.lock();
+        let mut ended = manager.ended.lock();
         ended.push_back(MoveInfo {
             table: table.name.clone(),
             fragment: table.fragments[at].name.clone(),
@@ -259,14 +257,14 @@ fn end(node: &Arc<Node>, copy: Copy) {
             ended.pop_front();
         }
     }
-    node.copies.standing.lock().retain(|known, _| !gone.contains(known));
-    node.copies.tasks.lock().remove(&copy);
-    node.copies.settled.notify_waiters();
-    let node = node.clone();
+    manager.standing.lock().retain(|known, _| !gone.contains(known));
+    manager.tasks.lock().remove(&copy);
+    manager.node.serving.settled.notify_waiters();
+    let node = manager.node.clone();
     // What is left of it would not be taken for a later attempt's, but need not be kept.
     tokio::spawn(async move {
         let forgotten = async {
-            let branch = node.home_branch().await?;
+            let branch = node.home.branch().await?;
             for (fragment, site) in gone {
                 persist::remove(&*branch, &persist::course(site, fragment))?;
             }
@@ -279,12 +277,12 @@ fn end(node: &Arc<Node>, copy: Copy) {
 }
 
 /// Removes what a crash has left of copies that are not being built any more.
-pub(super) async fn forget_ended(node: &Arc<Node>) -> Result<()> {
-    let definitions = node.definitions.load_full();
+pub(super) async fn forget_ended(node: &Arc<NodeContext>) -> Result<()> {
+    let definitions = node.catalog.current.load_full();
     let fragments = definitions.tables.values().flat_map(|t| &t.fragments);
     let wanted: BTreeSet<Vec<u8>> =
         fragments.flat_map(|f| f.joining.keys().map(|site| persist::course(*site, f.id))).collect();
-    let branch = node.home_branch().await?;
+    let branch = node.home.branch().await?;
     let ended: Vec<Vec<u8>> =
         persist::keys(&*branch, persist::COURSES)?.into_iter().filter(|key| !wanted.contains(key)).collect();
     if ended.is_empty() {
@@ -298,41 +296,42 @@ pub(super) async fn forget_ended(node: &Arc<Node>) -> Result<()> {
 }
 
 fn fresh(member: &Member) -> Course {
-    Course::new(member.building.since, coordinator::wall_clock())
+    Course::new(member.building.since, wall_clock())
 }
 
 /// How far a copy is: as it is known, or was kept.
-async fn course_of(node: &Arc<Node>, member: &Member) -> Result<Course> {
+async fn course_of(manager: &ReplicaManager, member: &Member) -> Result<Course> {
     let copy = (member.target.fragment, member.target.site);
     let current = |course: &Course| course.since == member.building.since;
-    if let Some(standing) = node.copies.standing(copy).filter(|s| current(&s.course)) {
+    if let Some(standing) = manager.standing(copy).filter(|s| current(&s.course)) {
         return Ok(standing.course);
     }
-    let branch = node.home_branch().await?;
+    let branch = manager.node.home.branch().await?;
     let key = persist::course(copy.1, copy.0);
     let kept = persist::read::<Course>(&*branch, "progress of a copy", &key, course::FORMAT)?.filter(current);
     branch.rollback();
     let course = kept.unwrap_or_else(|| fresh(member));
     let standing = Standing { course: course.clone(), error: None, failed: false };
-    node.copies.standing.lock().insert(copy, standing);
+    manager.standing.lock().insert(copy, standing);
     Ok(course)
 }
 
 /// Keeps how far a copy is. Need not be durable at once: it only may not be ahead of the rows.
-async fn keep(node: &Arc<Node>, target: Target, course: Course) -> Result<()> {
+async fn keep(manager: &ReplicaManager, target: Target, course: Course) -> Result<()> {
     let copy = (target.fragment, target.site);
-    let branch = node.home().begin(BranchOptions { synchronous_commit: false, ..BranchOptions::default() }).await?;
+    let branch =
+        manager.node.home.site.begin(BranchOptions { synchronous_commit: false, ..BranchOptions::default() }).await?;
     persist::write(&*branch, &persist::course(copy.1, copy.0), course::FORMAT, &course)?;
     branch.commit().await?;
-    if let Some(standing) = node.copies.standing.lock().get_mut(&copy) {
+    if let Some(standing) = manager.standing.lock().get_mut(&copy) {
         standing.course = course;
         standing.failed = false;
     }
     Ok(())
 }
 
-fn note(node: &Node, copy: Copy, error: Error, failed: bool) {
-    if let Some(standing) = node.copies.standing.lock().get_mut(&copy) {
+fn note(manager: &ReplicaManager, copy: Copy, error: Error, failed: bool) {
+    if let Some(standing) = manager.standing.lock().get_mut(&copy) {
         standing.error = Some(error);
         standing.failed = failed;
     }

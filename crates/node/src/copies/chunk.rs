@@ -4,25 +4,17 @@
 //! same order, and before looking at the second copy both wait for commits between the two that are half done. Rows that others hold at the serving copy are not waited for while this transaction holds some itself: the chunk ends before
 //! them.
 
-use super::compare::{Chunk, Key, Run, change, compare};
+use super::compare::{Chunk, compare};
 use super::course::{Course, Pace, Pass, Progress};
-use super::patience;
-use crate::node::Node;
-use crate::rows;
-use crate::transaction::{Describe, Txn};
-use atoll_model::{Error, ErrorKind, FragmentId, RelationId, Result, Row, SqlType, Table, Value};
+use crate::context::NodeContext;
+use crate::route;
+use crate::rows::{Describe, Key, change, run_of};
+use crate::serving::maintenance_options;
+use crate::transaction::Txn;
+use atoll_model::{Error, ErrorKind, FragmentId, RelationId, Result, Row, Table, Value};
 use atoll_ports::cluster::{TableLock, Transaction as _};
-use atoll_ports::digest::whole_rows;
-use atoll_ports::site::{Branch, KeyRange, LockMode, LockWait, Replica, RowChange, ScanRequest};
-use futures::TryStreamExt as _;
-use std::ops::Bound;
+use atoll_ports::site::{Branch, LockMode, LockWait, Replica, RowChange};
 use std::sync::Arc;
-
-/// Bytes of rows of a run, after which it is cut.
-const MOST_BYTES: usize = 8 << 20;
-
-/// Rows of a batch.
-const BATCH: usize = 64;
 
 /// Which copy of what is being built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,8 +37,8 @@ pub(super) enum Outcome {
 }
 
 /// Goes one chunk further.
-pub(super) async fn run(node: &Arc<Node>, target: Target, course: &Course, pace: Pace) -> Result<Outcome> {
-    let txn = node.begin_own(patience());
+pub(super) async fn run(node: &Arc<NodeContext>, target: Target, course: &Course, pace: Pace) -> Result<Outcome> {
+    let txn = Txn::begin(node, maintenance_options());
     let outcome = within(node, &txn, target, course, pace).await;
     match outcome {
         Ok(Outcome::Done(progress)) => {
@@ -60,7 +52,13 @@ pub(super) async fn run(node: &Arc<Node>, target: Target, course: &Course, pace:
     }
 }
 
-async fn within(node: &Node, txn: &Arc<Txn>, target: Target, course: &Course, pace: Pace) -> Result<Outcome> {
+async fn within(
+    node: &Arc<NodeContext>,
+    txn: &Arc<Txn>,
+    target: Target,
+    course: &Course,
+    pace: Pace,
+) -> Result<Outcome> {
     let Some(table) = txn.catalog().tables.get(&target.table).cloned() else { return Ok(Outcome::Gone) };
     txn.lock_table(&table, TableLock::Write).await?;
     let Some(at) = table.fragment_position(target.fragment) else { return Ok(Outcome::Gone) };
@@ -68,8 +66,8 @@ async fn within(node: &Node, txn: &Arc<Txn>, target: Target, course: &Course, pa
     if building.since != course.since {
         return Ok(Outcome::Gone);
     }
-    let (source, copy) = (Txn::first_replica(&table, at)?, Txn::replica(&table, at, target.site)?);
-    let (here, there) = (txn.branch_at(source.site).await?, txn.branch_at(target.site).await?);
+    let (source, copy) = (route::first_replica(&table, at)?, route::replica(&table, at, target.site)?);
+    let (here, there) = (txn.branches().branch_at(source.site).await?, txn.branches().branch_at(target.site).await?);
     let from = course.after.clone();
     let serving = run_of(&*here, &source, from.clone(), pace.rows()).await?;
     let being_built = run_of(&*there, &copy, from, pace.rows()).await?;
@@ -78,12 +76,12 @@ async fn within(node: &Node, txn: &Arc<Txn>, target: Target, course: &Course, pa
         return Ok(Outcome::Done(Progress { end: chunk.end, rows: chunk.rows, written: 0 }));
     }
     // What one run shows and the other does not may be a commit that is half done.
-    txn.close_commits(&copy).await?;
+    txn.backfill().close_commits(&copy).await?;
     let wanted = lock_serving(&*here, &source, &mut chunk, pace).await?;
     if wanted.is_empty() {
         return Ok(Outcome::Held);
     }
-    let found = txn.newest_there(&copy, &*there, &chunk.differing).await?;
+    let found = txn.backfill().newest_there(&copy, &*there, &chunk.differing).await?;
     let keyed = chunk.differing.iter().zip(found.into_iter().zip(wanted));
     let changes: Vec<(&Key, RowChange)> =
         keyed.filter_map(|(key, (there, wanted))| Some((key, change(there, wanted)?))).collect();
@@ -97,7 +95,7 @@ async fn within(node: &Node, txn: &Arc<Txn>, target: Target, course: &Course, pa
     node.sites.ownership.verify(source.site).await?;
     let written = changes.len() as u64;
     let changes = changes.into_iter().map(|(_, change)| change).collect();
-    txn.apply_image(&copy, &*there, building.stale, changes).await?;
+    txn.backfill().apply_image(&copy, &*there, building.stale, changes).await?;
     Ok(Outcome::Done(Progress { end: chunk.end, rows: chunk.rows, written }))
 }
 
@@ -141,33 +139,12 @@ async fn check_gone(
     if keys.is_empty() {
         return Ok(());
     }
-    txn.close_commits(copy).await?;
+    txn.backfill().close_commits(copy).await?;
     let found = branch.lock(source, &keys, LockMode::Exclusive, LockWait::Wait).await?;
     if found.iter().all(|locked| locked.row.is_none()) {
         return Ok(());
     }
     Err(Error::new(ErrorKind::SerializationFailure, format!("rows of \"{}\" have come meanwhile", source.table.name)))
-}
-
-/// Rows of a copy behind a key, as many as the pace allows.
-pub(crate) async fn run_of(branch: &dyn Branch, at: &Replica, after: Option<Key>, most: usize) -> Result<Run> {
-    let table = &at.table;
-    let range = KeyRange { lower: after.map_or(Bound::Unbounded, Bound::Excluded), upper: Bound::Unbounded };
-    let request = ScanRequest { limit: Some(most), batch_size: BATCH, ..whole_rows(at, &range) };
-    let types: Vec<&SqlType> = table.columns.iter().map(|c| &c.ty).collect();
-    let mut batches = branch.scan(at, request)?;
-    let (mut run, mut bytes) = (Run { rows: Vec::new(), whole: true }, 0);
-    while let Some(batch) = batches.try_next().await? {
-        let rows = rows::of_batch(&batch, &types)?;
-        bytes += rows.iter().flatten().map(Value::size).sum::<usize>();
-        run.rows.extend(rows);
-        if bytes > MOST_BYTES {
-            run.whole = false;
-            return Ok(run);
-        }
-    }
-    run.whole = run.rows.len() < most;
-    Ok(run)
 }
 
 fn difference(table: &Table, at: usize, key: &[Value], change: &RowChange) -> Error {

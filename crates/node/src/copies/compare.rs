@@ -10,21 +10,9 @@
 //!
 //! Invariant: a chunk ends at a key up to which both runs are complete, so that "not in the run" means "not in the copy".
 
-use crate::rows::compare_keys;
-use atoll_model::{Error, Result, Row, Table, Value};
-use atoll_ports::site::RowChange;
+use crate::rows::{Key, Run, compare_keys, same};
+use atoll_model::{Error, Result, Row, Table};
 use std::cmp::Ordering;
-
-/// A key: values of [`Table::key`].
-pub(crate) type Key = Vec<Value>;
-
-/// Rows of a copy in the key's order, from some place on.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Run {
-    pub(crate) rows: Vec<Row>,
-    /// Nothing follows.
-    pub(crate) whole: bool,
-}
 
 /// What comparing two runs tells.
 #[derive(Clone, Debug, PartialEq)]
@@ -80,52 +68,6 @@ fn keyed<'a>(table: &Table, run: &'a Run) -> Result<Vec<(Key, &'a Row)>> {
 /// The key up to which a run tells what is there; `None`: it tells all.
 fn last<'a>(rows: &'a [(Key, &Row)], run: &Run) -> Option<&'a Key> {
     if run.whole { None } else { rows.last().map(|(key, _)| key) }
-}
-
-/// Whether two rows, or keys, are the same.
-pub(crate) fn same(a: &[Value], b: &[Value]) -> bool {
-    a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.matches(b))
-}
-
-/// What makes a row what it should be.
-pub(crate) fn change(there: Option<Row>, wanted: Option<Row>) -> Option<RowChange> {
-    match (there, wanted) {
-        (None, None) => None,
-        (None, Some(new)) => Some(RowChange::Insert(new)),
-        (Some(old), None) => Some(RowChange::Delete(old)),
-        (Some(old), Some(new)) => (!same(&old, &new)).then_some(RowChange::Update { old, new }),
-    }
-}
-
-/// What becomes of a key.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Image {
-    pub(crate) key: Key,
-    /// The row that has it in the end.
-    pub(crate) row: Option<Row>,
-}
-
-/// What changes, applied in order, make of the keys that they touch.
-pub(crate) fn images(table: &Table, changes: Vec<RowChange>) -> Vec<Image> {
-    // All old rows go before new ones come, so a key that was given up may be taken in the same call.
-    let (mut gone, mut come) = (vec![], vec![]);
-    for change in changes {
-        match change {
-            RowChange::Insert(new) => come.push(new),
-            RowChange::Delete(old) => gone.push(table.key_of(&old)),
-            RowChange::Update { old, new } => {
-                gone.push(table.key_of(&old));
-                come.push(new);
-            }
-        }
-    }
-    let mut images: Vec<Image> =
-        come.into_iter().map(|row| Image { key: table.key_of(&row), row: Some(row) }).collect();
-    images.extend(gone.into_iter().map(|key| Image { key, row: None }));
-    // Stable: of one key, the row that came is first.
-    images.sort_by(|a, b| compare_keys(&a.key, &b.key));
-    images.dedup_by(|later, first| same(&later.key, &first.key));
-    images
 }
 
 #[cfg(test)]

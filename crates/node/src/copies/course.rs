@@ -4,7 +4,7 @@
 //! one that verifies); what is kept may lag behind, which costs comparing some rows again, and is never ahead. A course belongs to one
 //! attempt at building the copy: `since` is the catalog's version of its beginning.
 
-use super::compare::Key;
+use crate::rows::Key;
 use atoll_model::CatalogVersion;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

@@ -15,6 +15,8 @@ mod build;
 mod chunk;
 mod compare;
 mod course;
+mod evacuate;
+mod leaderless;
 mod orders;
 mod recreate;
 mod repair;
@@ -22,23 +24,24 @@ mod repair;
 pub(crate) use aside::set_aside;
 pub(crate) use balance::{alone, rebalance};
 pub(crate) use build::passes;
-pub(crate) use chunk::run_of;
-pub(crate) use compare::{Image, Key, change, images, same};
+
 pub(crate) use course::Pace;
 pub(crate) use orders::{cancel_move, held_up, move_fragment, moves};
-pub(crate) use recreate::create_missing_tables;
-pub(crate) use repair::{rebuild_embedded_replicas, repair, report_lost_site};
 
-use crate::node::Node;
-use atoll_model::{Error, FragmentId, SiteId};
+pub(crate) use repair::{repair, report_lost_site};
+
+use crate::cluster_coordinator::Lead;
+use crate::context::{CatalogObserver, NodeContext};
+use crate::ownership::DataLossHandler;
+use atoll_macros::dyn_async;
+use atoll_model::{Error, FragmentId, Result, SiteId};
 use atoll_ports::cluster::MoveInfo;
-use atoll_ports::site::BranchOptions;
+use atoll_ports::site::Site;
 use course::Course;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::Notify;
 
 /// How often it is looked what there is to do.
 const PERIOD: Duration = Duration::from_millis(500);
@@ -49,23 +52,17 @@ const REMEMBERED: usize = 100;
 /// A copy.
 pub(crate) type Copy = (FragmentId, SiteId);
 
-/// What is under way.
-#[derive(Default)]
-pub(crate) struct Copies {
-    /// Copies for which there is a task: the first one of those that move together.
+/// Runs the backfill tasks and tracks their progress.
+pub(crate) struct ReplicaManager {
+    node: Arc<NodeContext>,
+    /// Set if this node is the cluster's coordinator.
+    lead: Option<Arc<Lead>>,
+    /// The replicas that have a task. Replicas that move together are represented by the first one.
     tasks: Mutex<BTreeSet<Copy>>,
-    /// How far each is.
+    /// The progress of each backfill.
     standing: Mutex<BTreeMap<Copy, Standing>>,
-    /// The last ones that have ended.
+    /// The most recently finished moves.
     ended: Mutex<VecDeque<MoveInfo>>,
-    /// Sites that were found to be down, whose copies can be set aside.
-    down: Mutex<BTreeSet<SiteId>>,
-    /// Held while copies begin or cease to serve; serializable transactions share it while they commit.
-    pub(crate) serving: tokio::sync::RwLock<()>,
-    /// There is something to do.
-    wake: Arc<Notify>,
-    /// Something has come to an end, or to a halt.
-    settled: Arc<Notify>,
 }
 
 /// What is known of a copy that is being built.
@@ -77,15 +74,15 @@ struct Standing {
     failed: bool,
 }
 
-impl Copies {
-    /// A site whose copies can be set aside was found to be down.
-    pub(crate) fn report_down(&self, site: SiteId) {
-        self.down.lock().insert(site);
-        self.wake.notify_one();
-    }
-
-    pub(crate) fn wake(&self) {
-        self.wake.notify_one();
+impl ReplicaManager {
+    pub(crate) fn new(node: Arc<NodeContext>, lead: Option<Arc<Lead>>) -> Arc<Self> {
+        Arc::new(ReplicaManager {
+            node,
+            lead,
+            tasks: Mutex::default(),
+            standing: Mutex::default(),
+            ended: Mutex::default(),
+        })
     }
 
     fn standing(&self, copy: Copy) -> Option<Standing> {
@@ -93,34 +90,53 @@ impl Copies {
     }
 }
 
+impl CatalogObserver for ReplicaManager {
+    fn catalog_changed(self: Arc<Self>) {
+        let handler = Arc::downgrade(&self) as Weak<dyn DataLossHandler>;
+        self.node.sites.ownership.start_monitors(&handler, &self.node.catalog.current.load());
+    }
+}
+
+#[dyn_async]
+impl DataLossHandler for ReplicaManager {
+    fn uses_site(&self, site: SiteId) -> bool {
+        !self.node.coordinator.is_over() && self.node.catalog.current.load().sites.contains_key(&site)
+    }
+
+    async fn site_lost_data(&self, site: SiteId, probe: &dyn Site) -> Result<()> {
+        report_lost_site(&self.node, site).await?;
+        // The order matters: an empty table must never stand in for a serving replica.
+        recreate::create_missing_tables(&self.node.catalog.current.load_full(), probe).await
+    }
+
+    async fn site_is_newer(&self, site: SiteId) -> Result<()> {
+        repair::rebuild_embedded_replicas(self, site).await
+    }
+}
+
 /// Sees to it that everything that is to be built has its task, until the node is gone.
-pub(crate) async fn run(node: Weak<Node>) {
-    if let Some(node) = node.upgrade()
-        && let Err(error) = build::forget_ended(&node).await
+pub(crate) async fn run(manager: Weak<ReplicaManager>) {
+    if let Some(manager) = manager.upgrade()
+        && let Err(error) = build::forget_ended(&manager.node).await
     {
         tracing::warn!(%error, "what was kept of copies that are not being built any more could not be removed");
     }
     let mut told = BTreeSet::new();
     loop {
         let wake = {
-            let Some(node) = node.upgrade() else { return };
-            aside::once(&node, &mut told).await;
-            start_tasks(&node);
-            node.copies.wake.clone()
+            let Some(manager) = manager.upgrade() else { return };
+            aside::once(&manager.node, &mut told).await;
+            start_tasks(&manager);
+            manager.node.serving.wake.clone()
         };
         let _ = tokio::time::timeout(PERIOD, wake.notified()).await;
     }
 }
 
-fn start_tasks(node: &Arc<Node>) {
-    for (copy, _) in build::wanted(&node.definitions.load()) {
-        if node.copies.tasks.lock().insert(copy) {
-            tokio::spawn(build::run(Arc::downgrade(node), copy));
+fn start_tasks(manager: &Arc<ReplicaManager>) {
+    for (copy, _) in build::wanted(&manager.node.catalog.current.load()) {
+        if manager.tasks.lock().insert(copy) {
+            tokio::spawn(build::run(Arc::downgrade(manager), copy));
         }
     }
-}
-
-/// How transactions of the builder behave: they give way to others soon.
-pub(crate) fn patience() -> BranchOptions {
-    BranchOptions { lock_timeout: Duration::from_secs(2), ..BranchOptions::default() }
 }

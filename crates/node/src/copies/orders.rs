@@ -1,51 +1,55 @@
 //! MOVE FRAGMENT and CANCEL MOVE as the client sees them, and the rows of `atoll.moves`.
 
 use super::course::Pass;
-use super::{Copy, patience};
-use crate::node::Node;
+use super::{Copy, ReplicaManager};
+use crate::context::NodeContext;
+use crate::serving::maintenance_options;
+use crate::term::Question;
+use crate::transaction::Txn;
 use atoll_model::{CatalogCommand, Error, ErrorKind, Result, SiteId, Table};
-use atoll_ports::cluster::{Cluster as _, MoveInfo, MoveOrder, Transaction as _};
+use atoll_ports::cluster::{MoveInfo, MoveOrder, SiteInfo, Transaction as _};
 use atoll_ports::site::BranchOptions;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long it is tried to begin, or to give up, a move while others use the table.
 const LOCK: Duration = Duration::from_secs(30);
 
 /// Begins a move, and waits for it if that is wanted.
-pub(crate) async fn move_fragment(node: &Node, order: MoveOrder) -> Result<()> {
+pub(crate) async fn move_fragment(manager: &ReplicaManager, order: MoveOrder) -> Result<()> {
     let MoveOrder { table, fragment, from, to, wait } = order;
     let begin = CatalogCommand::BeginMove { table: table.clone(), fragment: fragment.clone(), from, to: to.clone() };
-    wait_for_purge(node, &table, &fragment, &to).await;
-    apply(node, begin).await?;
-    let catalog = node.catalog();
+    wait_for_purge(&manager.node, &table, &fragment, &to).await;
+    apply(&manager.node, begin).await?;
+    let catalog = manager.node.catalog.latest();
     let (found, at) = catalog.fragment_named(Some(&table), &fragment)?;
     // The task is the one of the table from which the others are derived.
     let root = catalog.co_located(found.id).first().and_then(|id| catalog.tables.get(id)).unwrap_or(found);
     let copy = (root.fragments[at].id, catalog.site(&to).map_or(SiteId(0), |s| s.id));
-    node.copies.wake();
-    if wait { wait_for(node, copy, &fragment).await } else { Ok(()) }
+    manager.node.serving.wake.notify_one();
+    if wait { wait_for(manager, copy, &fragment).await } else { Ok(()) }
 }
 
 /// Gives an earlier copy at the same site some time to be removed.
-async fn wait_for_purge(node: &Node, table: &str, fragment: &str, to: &str) {
-    let catalog = node.catalog();
+async fn wait_for_purge(node: &Arc<NodeContext>, table: &str, fragment: &str, to: &str) {
+    let catalog = node.catalog.latest();
     let (Ok((table, at)), Some(site)) = (catalog.fragment_named(Some(table), fragment), catalog.site(to)) else {
         return;
     };
     let group = catalog.co_located(table.id);
     let fragments = || group.iter().filter_map(|id| Some(catalog.tables.get(id)?.fragments.get(at)?.id));
     let until = tokio::time::Instant::now() + LOCK;
-    while fragments().any(|id| node.is_being_purged(site.id, id)) && tokio::time::Instant::now() < until {
+    while fragments().any(|id| node.catalog.is_being_purged(site.id, id)) && tokio::time::Instant::now() < until {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
-pub(super) async fn wait_for(node: &Node, copy: Copy, name: &str) -> Result<()> {
+pub(super) async fn wait_for(manager: &ReplicaManager, copy: Copy, name: &str) -> Result<()> {
     loop {
-        let settled = node.copies.settled.notified();
+        let settled = manager.node.serving.settled.notified();
         tokio::pin!(settled);
         settled.as_mut().enable();
-        let definitions = node.definitions.load_full();
+        let definitions = manager.node.catalog.current.load_full();
         let fragment = definitions.fragment_by_id(copy.0).map(|(table, at)| &table.fragments[at]);
         match fragment {
             None => {
@@ -64,7 +68,11 @@ pub(super) async fn wait_for(node: &Node, copy: Copy, name: &str) -> Result<()> 
             }
             Some(_) => {}
         }
-        if let Some(error) = node.held_up(copy).await? {
+        let failure = match manager.node.role.follows() {
+            None => held_up(manager, copy),
+            Some(term) => term.ask_lead(&Question::HeldUp(copy.0, copy.1)).await?,
+        };
+        if let Some(error) = failure {
             return Err(error);
         }
         // Should a notification come from somewhere else than expected, it is looked now and then.
@@ -73,32 +81,32 @@ pub(super) async fn wait_for(node: &Node, copy: Copy, name: &str) -> Result<()> 
 }
 
 /// Why a copy is not built any further, if so: at the node that builds it.
-pub(crate) fn held_up(node: &Node, copy: Copy) -> Option<Error> {
-    node.splits.given_up(copy.0).or_else(|| node.copies.standing(copy).filter(|standing| standing.failed)?.error)
+pub(crate) fn held_up(manager: &ReplicaManager, copy: Copy) -> Option<Error> {
+    manager.standing(copy).filter(|standing| standing.failed)?.error
 }
 
 /// Gives a move up.
-pub(crate) async fn cancel_move(node: &Node, table: &str, fragment: &str) -> Result<()> {
+pub(crate) async fn cancel_move(node: &Arc<NodeContext>, table: &str, fragment: &str) -> Result<()> {
     apply(node, CatalogCommand::CancelMove { table: table.into(), fragment: fragment.into() }).await?;
-    node.copies.wake();
-    node.copies.settled.notify_waiters();
+    node.serving.wake.notify_one();
+    node.serving.settled.notify_waiters();
     Ok(())
 }
 
-async fn apply(node: &Node, command: CatalogCommand) -> Result<()> {
-    let txn = node.begin_own(BranchOptions { lock_timeout: LOCK, ..patience() });
+async fn apply(node: &Arc<NodeContext>, command: CatalogCommand) -> Result<()> {
+    let txn = Txn::begin(node, BranchOptions { lock_timeout: LOCK, ..maintenance_options() });
     txn.apply(command).await?;
     txn.commit().await.map(|_| ())
 }
 
 /// What there is to see.
-pub(crate) fn moves(node: &Node) -> Vec<MoveInfo> {
-    let definitions = node.definitions.load_full();
+pub(crate) fn moves(manager: &ReplicaManager) -> Vec<MoveInfo> {
+    let definitions = manager.node.catalog.current.load_full();
     let site = |id: SiteId| definitions.site_name(id);
-    let mut all: Vec<MoveInfo> = node.copies.ended.lock().iter().cloned().collect();
+    let mut all: Vec<MoveInfo> = manager.ended.lock().iter().cloned().collect();
     let show = |table: &Table, at: usize, to: SiteId, replaces: Option<SiteId>, behind: bool| {
         let fragment = &table.fragments[at];
-        let standing = node.copies.standing((fragment.id, to));
+        let standing = manager.standing((fragment.id, to));
         let course = standing.as_ref().map(|s| &s.course);
         let state = match course.map(|c| c.pass) {
             _ if behind && fragment.lost => "waiting for ACCEPT DATA LOSS",
@@ -116,7 +124,7 @@ pub(crate) fn moves(node: &Node) -> Vec<MoveInfo> {
             target: site(to),
             state: state.into(),
             rows: course.map_or(0, |c| c.rows),
-            rows_estimated: node.statistics(table, fragment.id).rows,
+            rows_estimated: manager.node.sites.statistics(table, fragment.id).rows,
             rows_written: course.map_or(0, |c| c.written),
             began: course.map(|c| c.began),
             last_error: standing.as_ref().and_then(|s| s.error.as_ref()).map(|e| e.message().to_owned()),
@@ -128,6 +136,6 @@ pub(crate) fn moves(node: &Node) -> Vec<MoveInfo> {
             all.extend(fragment.behind.iter().map(|(to, b)| show(table, at, *to, b.replaces, true)));
         }
     }
-    all.extend(node.splits.moves());
+
     all
 }

@@ -3,10 +3,12 @@
 //! Invariant: a table is created or replaced only for a replica that the catalog does not let serve, so an empty
 //! table is never read as the fragment's content. Adopted tables are never touched.
 
-use super::chunk::{Target, run_of};
-use super::patience;
+use super::chunk::Target;
+use crate::context::NodeContext;
 use crate::definitions::Definitions;
-use crate::node::Node;
+use crate::route;
+use crate::rows::run_of;
+use crate::serving::maintenance_options;
 use crate::transaction::Txn;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::cluster::{TableLock, Transaction as _};
@@ -35,7 +37,7 @@ pub(crate) async fn create_missing_tables(definitions: &Definitions, site: &dyn 
                 continue;
             }
             let replica = Replica { site: id, fragment: fragment.id, table: table.clone() };
-            let branch = site.begin(patience()).await?;
+            let branch = site.begin(maintenance_options()).await?;
             let failure = run_of(&*branch, &replica, None, 1).await.err();
             branch.rollback();
             match failure {
@@ -56,19 +58,19 @@ pub(crate) async fn create_missing_tables(definitions: &Definitions, site: &dyn 
 }
 
 /// True if the table of a replica that is catching up differs from its definition, and the source can refill it.
-pub(super) async fn needs_new_table(node: &Arc<Node>, target: Target) -> Result<bool> {
-    let txn = node.begin_own(patience());
+pub(super) async fn needs_new_table(node: &Arc<NodeContext>, target: Target) -> Result<bool> {
+    let txn = Txn::begin(node, maintenance_options());
     let Some((source, replica)) = stale_replica(&txn, target)? else { return Ok(false) };
-    let source_drift = txn.branch_at(source.site).await?.drift(&source).await?;
-    let drift = txn.branch_at(replica.site).await?.drift(&replica).await?;
+    let source_drift = txn.branches().branch_at(source.site).await?.drift(&source).await?;
+    let drift = txn.branches().branch_at(replica.site).await?.drift(&replica).await?;
     txn.rollback();
     node.sites.ownership.verify(source.site).await?;
     Ok(!drift.is_empty() && source_drift.iter().all(|difference| difference.readable))
 }
 
 /// Replaces the table of a replica that is catching up with an empty one.
-pub(super) async fn replace_table(node: &Arc<Node>, target: Target) -> Result<()> {
-    let txn = node.begin_own(patience());
+pub(super) async fn replace_table(node: &Arc<NodeContext>, target: Target) -> Result<()> {
+    let txn = Txn::begin(node, maintenance_options());
     let Some((_, replica)) = stale_replica(&txn, target)? else { return Ok(()) };
     // Keeps writers out, and fails if the replica's state has changed meanwhile.
     txn.lock_table(&replica.table, TableLock::Exclusive).await?;
@@ -88,13 +90,13 @@ fn stale_replica(txn: &Txn, target: Target) -> Result<Option<(Replica, Replica)>
     if !is_stale || fragment.adopted.contains_key(&target.site) || catalog.is_group(target.site) {
         return Ok(None);
     }
-    Ok(Some((Txn::first_replica(table, at)?, Txn::replica(table, at, target.site)?)))
+    Ok(Some((route::first_replica(table, at)?, route::replica(table, at, target.site)?)))
 }
 
 async fn create(site: &dyn Site, replica: &Replica) -> Result<()> {
     // Also clears what a MySQL site has recorded about the old table's indexes.
     site.purge(replica.fragment).await?;
-    let branch = site.begin(patience()).await?;
+    let branch = site.begin(maintenance_options()).await?;
     branch.define(replica, None).await?;
     branch.commit().await?;
     tracing::info!(table = replica.table.name, fragment = %replica.fragment, site = %replica.site, "recreated a table");

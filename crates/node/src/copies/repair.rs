@@ -2,13 +2,14 @@
 //!
 //! Invariant: only ACCEPT DATA LOSS puts a replica that may lack committed rows back into service.
 
-use super::{aside, orders, patience};
-use crate::node::Node;
+use super::leaderless;
+use super::{ReplicaManager, aside, orders};
+use crate::context::NodeContext;
+use crate::groups;
+use crate::rows::columns_of;
+use crate::serving::maintenance_options;
 use crate::term::Question;
-use crate::transaction::columns_of;
-use crate::{groups, leaderless};
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, SiteEngine, SiteId, Table};
-use atoll_ports::cluster::Cluster as _;
 use atoll_ports::digest::Digest;
 use atoll_ports::repair::{LossScope, Repair};
 use atoll_ports::site::{Branch, BranchOptions, KeyRange, Replica};
@@ -22,10 +23,10 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Records that a site has lost committed writes. Its replicas catch up from the others, and fragments that have no
 /// other serving replica return an error from now on.
-pub(crate) async fn report_lost_site(node: &Arc<Node>, site: SiteId) -> Result<()> {
-    let name = node.catalog().site_name(site);
+pub(crate) async fn report_lost_site(node: &Arc<NodeContext>, site: SiteId) -> Result<()> {
+    let name = node.catalog.latest().site_name(site);
     aside::change(node, CatalogCommand::LoseSite { site: name.clone() }).await?;
-    let lost = node.catalog().lost_fragments().filter(|(_, fragment)| fragment.replicas == [site]).count();
+    let lost = node.catalog.latest().lost_fragments().filter(|(_, fragment)| fragment.replicas == [site]).count();
     if lost == 0 {
         tracing::warn!(site = name, "a site has lost data; its replicas are rebuilt from the others");
     } else {
@@ -37,13 +38,13 @@ pub(crate) async fn report_lost_site(node: &Arc<Node>, site: SiteId) -> Result<(
 
 /// Rebuilds the embedded replicas of fragments that also serve on `newer`, a database site that has outlived a restore
 /// of the data directory.
-pub(crate) async fn rebuild_embedded_replicas(node: &Arc<Node>, newer: SiteId) -> Result<()> {
-    let catalog = node.catalog();
+pub(crate) async fn rebuild_embedded_replicas(manager: &ReplicaManager, newer: SiteId) -> Result<()> {
+    let catalog = manager.node.catalog.latest();
     let is_embedded = |site: &&SiteId| catalog.sites.get(site).is_some_and(|site| site.engine == SiteEngine::Embedded);
     for table in catalog.tables.values().filter(|table| catalog.root_of(table).id == table.id) {
         for (at, fragment) in table.fragments.iter().enumerate().filter(|(_, f)| f.replicas.contains(&newer)) {
             for site in fragment.replicas.iter().filter(is_embedded) {
-                rebuild(node, table, at, *site, false).await?;
+                rebuild(manager, table, at, *site, false).await?;
             }
         }
     }
@@ -51,33 +52,33 @@ pub(crate) async fn rebuild_embedded_replicas(node: &Arc<Node>, newer: SiteId) -
 }
 
 /// Carries out a repair on the leading node.
-pub(crate) async fn repair(node: &Arc<Node>, repair: Repair) -> Result<Vec<String>> {
-    if let Some(term) = node.follows() {
+pub(crate) async fn repair(manager: &ReplicaManager, repair: Repair) -> Result<Vec<String>> {
+    if let Some(term) = manager.node.role.follows() {
         return term.ask_within(term.links().lead(), &Question::Repair(repair), REPAIR_TIMEOUT).await;
     }
-    node.check_majority()?;
-    let catalog = node.catalog();
+    manager.node.role.check_majority()?;
+    let catalog = manager.node.catalog.latest();
     match repair {
         Repair::Rebuild { table, fragment, site, wait } => {
             let (table, at) = catalog.fragment_named(table.as_deref(), &fragment)?;
             // Co-located replicas catch up together, but each leaderless one is rebuilt by itself.
             let table = if table.leaderless().is_some() { table } else { catalog.root_of(table) };
-            rebuild(node, table, at, site_named(&catalog, &site)?, wait).await?;
+            rebuild(manager, table, at, site_named(&catalog, &site)?, wait).await?;
             Ok(vec![])
         }
-        Repair::AcceptLoss(scope) => accept_losses(node, &catalog, &scope).await,
+        Repair::AcceptLoss(scope) => accept_losses(&manager.node, &catalog, &scope).await,
     }
 }
 
-async fn rebuild(node: &Arc<Node>, table: &Arc<Table>, at: usize, site: SiteId, wait: bool) -> Result<()> {
+async fn rebuild(manager: &ReplicaManager, table: &Arc<Table>, at: usize, site: SiteId, wait: bool) -> Result<()> {
     let fragment = &table.fragments[at];
-    let catalog = node.catalog();
+    let catalog = manager.node.catalog.latest();
     if table.leaderless().is_some() {
-        return leaderless::rebuild_replica(node, table, at, site, wait).await;
+        return leaderless::rebuild_replica(&manager.node, table, at, site, wait).await;
     }
     let has_member = |copy: &&SiteId| catalog.is_group(**copy) && catalog.stored_at(**copy).contains(&site);
     if let Some(group) = fragment.replicas.iter().find(has_member) {
-        return groups::rebuild_member(node, *group, site).await;
+        return groups::rebuild_member(manager.node.sites.group(*group), &catalog, *group, site).await;
     }
     if catalog.is_group(site) {
         let message = format!("site \"{}\" is a replica group", catalog.site_name(site));
@@ -85,11 +86,12 @@ async fn rebuild(node: &Arc<Node>, table: &Arc<Table>, at: usize, site: SiteId, 
             .hint("Name the member to rebuild. atoll.group_members lists them."));
     }
     let (table, name) = (table.name.clone(), fragment.name.clone());
-    aside::change(node, CatalogCommand::RebuildCopy { table, fragment: name, site: catalog.site_name(site) }).await?;
-    if wait { orders::wait_for(node, (fragment.id, site), &fragment.name).await } else { Ok(()) }
+    aside::change(&manager.node, CatalogCommand::RebuildCopy { table, fragment: name, site: catalog.site_name(site) })
+        .await?;
+    if wait { orders::wait_for(manager, (fragment.id, site), &fragment.name).await } else { Ok(()) }
 }
 
-async fn accept_losses(node: &Arc<Node>, catalog: &Catalog, scope: &LossScope) -> Result<Vec<String>> {
+async fn accept_losses(node: &Arc<NodeContext>, catalog: &Catalog, scope: &LossScope) -> Result<Vec<String>> {
     let mut keep = None;
     let (fragments, nothing_lost): (Vec<(&Arc<Table>, usize)>, String) = match scope {
         LossScope::Fragment { table, fragment, keep: site } => {
@@ -113,7 +115,9 @@ async fn accept_losses(node: &Arc<Node>, catalog: &Catalog, scope: &LossScope) -
     let mut outcomes = vec![];
     let copies = fragments.iter().flat_map(|(table, at)| table.fragments[*at].copies());
     for group in copies.filter(|site| catalog.is_group(*site)).collect::<BTreeSet<_>>() {
-        if groups::accept_loss(node, group).await? {
+        if let Some(site) = node.sites.group(group)
+            && groups::accept_loss(&site, group).await?
+        {
             let name = catalog.site_name(group);
             tracing::warn!(group = name, "accepted the loss of data in a replica group");
             outcomes.push(format!("replica group \"{name}\" goes on from its most advanced member"));
@@ -129,14 +133,19 @@ async fn accept_losses(node: &Arc<Node>, catalog: &Catalog, scope: &LossScope) -
 }
 
 /// Accepts the loss of one fragment, and describes the result. Returns `None` if the fragment is not lost.
-async fn accept_loss(node: &Arc<Node>, table: &Arc<Table>, at: usize, keep: Option<SiteId>) -> Result<Option<String>> {
+async fn accept_loss(
+    node: &Arc<NodeContext>,
+    table: &Arc<Table>,
+    at: usize,
+    keep: Option<SiteId>,
+) -> Result<Option<String>> {
     let fragment = &table.fragments[at];
     let subject = format!("fragment \"{}\" of table \"{}\"", fragment.name, table.name);
     if leaderless::accept_loss(node, table, fragment.id).await? {
         return Ok(Some(format!("{subject} serves again with the rows of all its replicas")));
     }
     // The loss may just have been accepted together with that of a co-located fragment.
-    let catalog = node.catalog();
+    let catalog = node.catalog.latest();
     let Some((table, at)) = catalog.fragment_by_id(fragment.id).filter(|(table, at)| table.fragments[*at].lost) else {
         return Ok(None);
     };
@@ -153,7 +162,12 @@ async fn accept_loss(node: &Arc<Node>, table: &Arc<Table>, at: usize, keep: Opti
 }
 
 /// The number of rows and the site of the replica that has the most rows, counting co-located tables too.
-async fn fullest_replica(node: &Node, catalog: &Catalog, table: &Arc<Table>, at: usize) -> Result<(usize, SiteId)> {
+async fn fullest_replica(
+    node: &Arc<NodeContext>,
+    catalog: &Catalog,
+    table: &Arc<Table>,
+    at: usize,
+) -> Result<(usize, SiteId)> {
     let fragment = &table.fragments[at];
     let mut counts: Vec<(usize, usize, SiteId)> = vec![];
     for site in fragment.copies() {
@@ -191,7 +205,13 @@ async fn fullest_replica(node: &Node, catalog: &Catalog, table: &Arc<Table>, at:
     Ok((rows, site))
 }
 
-async fn have_same_rows(node: &Node, catalog: &Catalog, table: &Table, at: usize, sites: [SiteId; 2]) -> Result<bool> {
+async fn have_same_rows(
+    node: &Arc<NodeContext>,
+    catalog: &Catalog,
+    table: &Table,
+    at: usize,
+    sites: [SiteId; 2],
+) -> Result<bool> {
     for related in catalog.co_located_tables(table.id) {
         let [first, second] =
             sites.map(|site| Replica { site, fragment: related.fragments[at].id, table: related.clone() });
@@ -202,18 +222,18 @@ async fn have_same_rows(node: &Node, catalog: &Catalog, table: &Table, at: usize
     Ok(true)
 }
 
-async fn read_only_branch(node: &Node, replica: &Replica) -> Result<Arc<dyn Branch>> {
-    node.sites.get(replica.site)?.site.begin(BranchOptions { read_only: true, ..patience() }).await
+async fn read_only_branch(node: &Arc<NodeContext>, replica: &Replica) -> Result<Arc<dyn Branch>> {
+    node.sites.get(replica.site)?.site.begin(BranchOptions { read_only: true, ..maintenance_options() }).await
 }
 
-async fn digest(node: &Node, replica: &Replica) -> Result<Digest> {
+async fn digest(node: &Arc<NodeContext>, replica: &Replica) -> Result<Digest> {
     let branch = read_only_branch(node, replica).await?;
     let digest = branch.digest(replica, &KeyRange::ALL).await;
     branch.rollback();
     digest
 }
 
-async fn count_rows(node: &Node, replica: &Replica) -> Result<usize> {
+async fn count_rows(node: &Arc<NodeContext>, replica: &Replica) -> Result<usize> {
     let branch = read_only_branch(node, replica).await?;
     let keys = columns_of(&*branch, replica, None, &replica.table.key_positions())?;
     let rows = keys.try_fold(0, async |rows, chunk| Ok(rows + chunk.len())).await;

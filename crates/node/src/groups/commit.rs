@@ -10,7 +10,7 @@ use super::driver::{State, to_its_end};
 use super::entry::{Entry, Mark, Work};
 use super::footprint::Flight;
 use super::leader::{Leader, Open, Place, Slot};
-use crate::coordinator::wall_clock;
+use crate::time::wall_clock;
 use atoll_model::{Error, ErrorKind, Result, Timestamp};
 use atoll_ports::site::{BranchOptions, Finished, Isolation, PreparedName};
 use atoll_protocol::group::Progress;

@@ -11,7 +11,7 @@ use super::driver::{Driver, Known, Office, State};
 use super::leader::{Leader, Place};
 use super::replay::{Copies, Replay};
 use super::supervise::Supervised;
-use crate::coordinator::wall_clock;
+use crate::time::wall_clock;
 use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId};
 use atoll_ports::group::GroupElection;
 use atoll_ports::site::BranchOptions;

@@ -2,11 +2,11 @@
 //!
 //! Invariant: nothing is left at a member by looking at it, but for the tables that Atoll has at every server that it writes to.
 
+use super::MemberSites;
 use super::check::PATIENCE;
 use super::member::Member;
 use super::store::shared_with;
 use crate::persist::Purge;
-use crate::sites::Sites;
 use atoll_model::{Catalog, ClusterId, Error, ErrorKind, FragmentId, Result, Site as Definition, SiteId};
 use atoll_ports::site::Replica;
 use atoll_protocol::group::{Rule, Standing};
@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 /// A group in a catalog that is not committed yet.
 pub(crate) struct Draft<'a> {
-    pub(crate) sites: &'a Sites,
+    pub(crate) sites: &'a dyn MemberSites,
     pub(crate) cluster: ClusterId,
     pub(crate) catalog: &'a Catalog,
     pub(crate) group: &'a Definition,
@@ -63,7 +63,7 @@ impl Draft<'_> {
     fn open(&self, members: &BTreeSet<SiteId>) -> Result<Vec<Arc<Member>>> {
         let open = |id: &SiteId| {
             let site = self.catalog.sites.get(id).ok_or_else(|| Error::internal(format!("there is no site {id}")))?;
-            Member::open(self.cluster, self.group, site, |site| self.sites.open_by(site))
+            Member::open(self.cluster, self.group, site, |site| self.sites.open_member(site))
         };
         members.iter().map(open).collect()
     }

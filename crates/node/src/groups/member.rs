@@ -5,9 +5,10 @@
 
 use super::entry::damaged;
 use super::store::{Owner, Store};
-use atoll_model::{ClusterId, Error, FragmentId, RelationId, Result, Site as Definition, SiteEngine, SiteId};
-use atoll_model::{Table, Value, hash_values};
-use atoll_ports::site::{Branch, BranchOptions, Replica, Site};
+use atoll_model::{
+    ClusterId, Error, FragmentId, RelationId, Result, Site as Definition, SiteEngine, SiteId, Table, Value, hash_values,
+};
+use atoll_ports::site::{Branch, BranchOptions, Capacity, Replica, Site};
 use parking_lot::RwLock;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -126,4 +127,13 @@ fn table_id(owner: Owner, engine: SiteEngine, table: RelationId) -> RelationId {
     let member = if engine == SiteEngine::Embedded { owner.member.0 } else { 0 };
     let [group, member, table] = [owner.group.0, member, table.0].map(|id| Value::Int8(id.into()));
     RelationId(1 << 31 | hash_values(&[&group, &member, &table]) as u32)
+}
+
+/// The sites that can be members of a group, as the node provides them.
+pub(crate) trait MemberSites: Send + Sync {
+    /// Opens a site with its own connection pool.
+    fn open_member(&self, definition: &Definition) -> Result<Arc<dyn Site>>;
+
+    /// Returns the connection limits of an open site, if it has any.
+    fn capacity(&self, site: SiteId) -> Option<Capacity>;
 }

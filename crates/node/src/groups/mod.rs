@@ -7,7 +7,6 @@
 //! | module | what it does |
 //! |---|---|
 //! | `site`, `branch` | the port, as every site has it |
-//! | `node` | what a node does for its groups, or asks the one that drives them |
 //! | `supervise`, `roster` | begins a driver, and another one when the definition changes or the last one cannot go on; who the members are |
 //! | `driver` | what the driver's tasks share: [`atoll_protocol::group`], batches, what is known of members |
 //! | `replicate`, `probe`, `apply`, `rebuild` | a member's tasks: its log, its signs of life, its rows, a new copy |
@@ -15,7 +14,7 @@
 //! | `entry`, `replay`, `footprint` | what is in the log, how it becomes rows, and which entries conflict |
 //! | `member`, `store` | a member's connections, and the table in which it keeps its log |
 //! | `epochs`, `rollback`, `definitions` | detect that a member or the catalog was restored from a backup |
-//! | `repair`, `evacuate` | accept a loss of data, rebuild a member, replace the members of a node |
+//! | `repair` | accept a loss of data, rebuild a member |
 //! | `row_limit` | rejects rows that a member could not store |
 //! | `guards`, `check`, `status` | guards, comparisons of members, and what is shown |
 //!
@@ -31,12 +30,12 @@ mod driver;
 mod election;
 mod entry;
 mod epochs;
-mod evacuate;
+
 mod footprint;
 mod guards;
 mod leader;
 mod member;
-mod node;
+
 mod probe;
 mod rebuild;
 mod repair;
@@ -51,9 +50,11 @@ mod store;
 mod supervise;
 
 pub(crate) use check::is_uncompared;
-pub(crate) use evacuate::{check_spare_nodes, replace_members};
 pub(crate) use guards::Draft;
+pub(crate) use member::MemberSites;
 pub(crate) use repair::{accept_loss, rebuild_member};
 pub(crate) use roster::Roster;
 pub(crate) use site::GroupSite;
+pub(crate) use status::unknown as unavailable_group;
 pub(crate) use store::log_fragment;
+pub(crate) use supervise::Setting;

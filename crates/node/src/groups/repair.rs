@@ -5,13 +5,12 @@
 
 use super::check::PATIENCE;
 use super::driver::{Driver, State, unavailable};
-use super::rebuild;
 use super::rollback::RollbackDetector;
-use super::roster::Roster;
+use super::site::GroupSite;
 use super::store::Inspection;
 use super::supervise::{Setup, Supervised};
-use crate::node::Node;
-use atoll_model::{Error, ErrorKind, Result, SiteId};
+use super::{Roster, rebuild};
+use atoll_model::{Catalog, Error, ErrorKind, Result, SiteId};
 use atoll_protocol::group::{Progress, Standing};
 use futures::future::join_all;
 use std::sync::Arc;
@@ -32,8 +31,7 @@ pub(super) struct Recovery {
 ///
 /// # Errors
 /// Those of reading the roster, and of preparing the member.
-pub(crate) async fn accept_loss(node: &Arc<Node>, group: SiteId) -> Result<bool> {
-    let Some(site) = node.sites.group(group) else { return Ok(false) };
+pub(crate) async fn accept_loss(site: &GroupSite, group: SiteId) -> Result<bool> {
     let supervised = site.supervised();
     let Some(setup) = supervised.current_setup() else { return Ok(false) };
     let Some(roster) = Roster::read(&*setup.home().await?, group)? else { return Ok(false) };
@@ -127,10 +125,14 @@ pub(super) async fn promote(driver: &Driver, survivor: SiteId) -> Result<()> {
 /// # Errors
 /// `UndefinedObject`: it is not a member; `NotInPrerequisiteState`: it is down, or the group cannot spare it now;
 /// `SiteUnavailable`: the rebuild was interrupted.
-pub(crate) async fn rebuild_member(node: &Arc<Node>, group: SiteId, member: SiteId) -> Result<()> {
-    let catalog = node.definitions.load().catalog.clone();
+pub(crate) async fn rebuild_member(
+    site: Option<Arc<GroupSite>>,
+    catalog: &Catalog,
+    group: SiteId,
+    member: SiteId,
+) -> Result<()> {
     let (group_name, name) = (catalog.site_name(group), catalog.site_name(member));
-    let Some(site) = node.sites.group(group).filter(|_| catalog.stored_at(group).contains(&member)) else {
+    let Some(site) = site.filter(|_| catalog.stored_at(group).contains(&member)) else {
         let message = format!("site \"{name}\" is not a member of replica group \"{group_name}\"");
         return Err(Error::new(ErrorKind::UndefinedObject, message));
     };

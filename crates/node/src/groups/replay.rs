@@ -6,6 +6,7 @@
 
 use super::entry::{Image, Lock, Op, damaged};
 use super::member::Member;
+use crate::rows;
 use atoll_model::{Error, ErrorKind, FragmentId, Result, Row, Value, hash_values};
 use atoll_ports::site::{Branch, LockMode, LockWait, Replica, RowChange};
 use std::collections::{BTreeMap, HashMap};
@@ -176,7 +177,7 @@ struct Key(Vec<Value>);
 
 impl PartialEq for Key {
     fn eq(&self, other: &Key) -> bool {
-        self.0 == other.0 || crate::copies::same(&self.0, &other.0)
+        self.0 == other.0 || rows::same(&self.0, &other.0)
     }
 }
 

@@ -8,10 +8,10 @@
 //! Invariant: a member that has applied a commit which the adopted log lacks is not changed until an operator accepts
 //! the loss.
 
+use super::Roster;
 use super::driver::Driver;
 use super::entry::Entry;
 use super::member::Member;
-use super::roster::Roster;
 use super::store::Inspection;
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_protocol::election::nomination::Position;

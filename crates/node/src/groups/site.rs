@@ -5,8 +5,9 @@
 use super::branch::GroupBranch;
 use super::driver::{State, unavailable};
 use super::leader::{Leader, Place, Seat};
-use super::supervise::{self, Setting, Setup, Supervised};
-use super::{election, roster, status};
+use super::supervise::{self, Setup, Supervised};
+use super::{Setting, election, roster, status};
+use crate::time::wall_clock;
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteEngine, SiteId, Value};
 use atoll_ports::group::{GroupElection, GroupInfo};
@@ -69,7 +70,7 @@ impl GroupSite {
     }
 
     /// Does what a committed catalog says of the group.
-    pub(super) fn follow(&self, node: &Setting, catalog: &Arc<Catalog>) {
+    pub(crate) fn follow(&self, node: &Setting, catalog: &Arc<Catalog>) {
         *self.supervised.latest_catalog.lock() = catalog.clone();
         let has_begun = self.supervised.setup.borrow().is_some();
         let Some(setup) = Setup::new(node.clone(), catalog.clone(), self.id, self.seat.clone()) else {
@@ -82,8 +83,7 @@ impl GroupSite {
         if self.supervised.setup.borrow().as_ref().is_some_and(|known| known.is_like(&setup)) {
             return;
         }
-        let capacities =
-            setup.members.iter().filter_map(|member| node.sites.upgrade()?.get(*member).ok()?.site.capacity());
+        let capacities = setup.members.iter().filter_map(|member| node.sites.upgrade()?.capacity(*member));
         *self.capacity.lock() = capacities.min_by_key(|capacity| capacity.branches);
         self.supervised.setup.send_replace(Some(Arc::new(setup)));
         if !has_begun {
@@ -97,20 +97,20 @@ impl GroupSite {
     }
 
     /// Stores the members' watermarks before an orderly stop. If that fails, those of a moment ago remain.
-    pub(super) async fn record_watermarks(&self) {
+    pub(crate) async fn record_watermarks(&self) {
         if let Ok(driver) = self.supervised.current_driver() {
             let _ = timeout(RECORD_TIMEOUT, roster::record_once(&self.supervised, &driver)).await;
         }
     }
 
     /// Ends its driver, for good.
-    pub(super) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.supervised.stopped.cancel();
         self.seat.clear();
     }
 
     /// How it is; `None`: it is not part of the catalog in force.
-    pub(super) fn info(&self) -> Option<GroupInfo> {
+    pub(crate) fn info(&self) -> Option<GroupInfo> {
         let setup = self.supervised.setup.borrow().clone().filter(|_| !self.is_dropped.load(Ordering::Relaxed))?;
         let driver = self.supervised.driver.lock().clone();
         let info = status::of(&setup, driver.as_deref(), &self.seat.now())?;
@@ -121,7 +121,7 @@ impl GroupSite {
     }
 
     /// As [`atoll_ports::cluster::Cluster::elect`].
-    pub(super) async fn elect(&self, policy: Option<&str>) -> Result<GroupElection> {
+    pub(crate) async fn elect(&self, policy: Option<&str>) -> Result<GroupElection> {
         election::elect(&*self.leader().await?, policy, &self.supervised.wanted).await
     }
 
@@ -239,10 +239,7 @@ impl Site for GroupSite {
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
         let known = self.last_leader().map(|leader| leader.place.member.site.statistics(fragment));
         // Each member counts for itself, so no two answers promise the same content.
-        FragmentStatistics {
-            modifications: crate::coordinator::wall_clock().cast_unsigned(),
-            ..known.unwrap_or_default()
-        }
+        FragmentStatistics { modifications: wall_clock().cast_unsigned(), ..known.unwrap_or_default() }
     }
 
     /// Returns when all members have purged it: one that did so later might meet a new copy there.

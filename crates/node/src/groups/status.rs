@@ -9,7 +9,7 @@ use atoll_protocol::group::Progress;
 use std::time::Duration;
 
 /// A group of which only the definition is known, and why.
-pub(super) fn unknown(group: &Definition, why: &Error) -> Option<GroupInfo> {
+pub(crate) fn unknown(group: &Definition, why: &Error) -> Option<GroupInfo> {
     let options = group.group()?;
     let commit_quorum = options.quorum.size(options.members.len());
     let member = |name: &String| MemberInfo {

@@ -22,8 +22,8 @@ use atoll_model::{
 use atoll_ports::group::RESTORE_COUNT;
 use atoll_ports::site::{Branch, BranchOptions, KeyRange, LockMode, LockWait, Replica, RowChange, ScanRequest, Site};
 use atoll_protocol::group::{Epoch, History, Index, MemberLog, Standing};
-use futures::stream::BoxStream;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
@@ -228,7 +228,7 @@ impl Store {
     async fn record_restore_count(&self, branch: &dyn Branch, count: u64) -> Result<()> {
         let old = self.lock_row(branch, key(Kind::RestoreCount, 0, 0)).await?;
         let new = row(Kind::RestoreCount, 0, 0, entry::encode(&count)?);
-        let changes = crate::copies::change(old, Some(new)).into_iter().collect();
+        let changes = rows::change(old, Some(new)).into_iter().collect();
         branch.apply(&self.at, changes).await
     }
 
@@ -387,7 +387,7 @@ impl Store {
         let old = self.lock_row(branch, key(Kind::Definition, fragment.0.into(), 0)).await?;
         let new = table.map(|table| entry::encode(&table)).transpose()?;
         let had_one = old.is_some();
-        let change = crate::copies::change(old, new.map(|body| row(Kind::Definition, fragment.0.into(), 0, body)));
+        let change = rows::change(old, new.map(|body| row(Kind::Definition, fragment.0.into(), 0, body)));
         branch.apply(&self.at, change.into_iter().collect()).await?;
         Ok(had_one)
     }

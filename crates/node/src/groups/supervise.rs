@@ -8,9 +8,7 @@ use super::leader::Seat;
 use super::member::Member;
 use super::repair::{self, Recovery};
 use super::rollback::{RollbackDetector, Watermarks};
-use super::roster::{self, Roster};
-use super::{election, replicate};
-use crate::sites::Sites;
+use super::{MemberSites, Roster, election, replicate, roster};
 use crate::term::Term;
 use atoll_model::{Catalog, ClusterId, Error, GroupOptions, Result, Site as Definition, SiteEngine, SiteId};
 use atoll_ports::site::{Branch, BranchOptions, Site};
@@ -30,12 +28,12 @@ const RESTART: Backoff = Backoff { first: Duration::from_millis(100), most: Dura
 
 /// What a driver has of its node.
 #[derive(Clone)]
-pub(super) struct Setting {
-    pub(super) sites: Weak<Sites>,
-    pub(super) home: Arc<dyn Site>,
-    pub(super) term: Option<Arc<Term>>,
-    pub(super) cluster: ClusterId,
-    pub(super) me: Incarnation,
+pub(crate) struct Setting {
+    pub(crate) sites: Weak<dyn MemberSites>,
+    pub(crate) home: Arc<dyn Site>,
+    pub(crate) term: Option<Arc<Term>>,
+    pub(crate) cluster: ClusterId,
+    pub(crate) me: Incarnation,
 }
 
 /// All that stays the same for a driver.
@@ -69,7 +67,7 @@ impl Setup {
         let gone = || unavailable(&self.group.name, format!("its member {member} is no site any more"));
         let (definition, sites) =
             (self.catalog.sites.get(&member).ok_or_else(gone)?, self.node.sites.upgrade().ok_or_else(gone)?);
-        Member::open(self.node.cluster, &self.group, definition, |definition| sites.open_by(definition))
+        Member::open(self.node.cluster, &self.group, definition, |definition| sites.open_member(definition))
     }
 
     /// Whether a member is in this process, and so ends with the driver.

@@ -2,7 +2,7 @@
 
 use super::Replicator;
 use super::wire::{Question, decode, encode};
-use crate::coordinator::wall_clock;
+use crate::time::wall_clock;
 use atoll_macros::dyn_async;
 use atoll_model::{NodeId, Result};
 use atoll_ports::transport::{Answerer, Conversation};

@@ -5,7 +5,7 @@
 use super::layout::Layout;
 use super::wire::Question;
 use super::{CopyId, Replicator};
-use crate::coordinator::wall_clock;
+use crate::time::wall_clock;
 use atoll_model::leaderless::{Role, Standing};
 use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId};
 use atoll_protocol::leaderless::Place;

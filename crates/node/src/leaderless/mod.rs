@@ -17,8 +17,6 @@ mod transfer;
 mod upkeep;
 mod wire;
 
-pub(crate) use recovery::{accept_loss, rebuild_replica};
-
 use arc_swap::ArcSwap;
 use atoll_model::leaderless::{Role, Standing};
 use atoll_model::{Catalog, Error, ErrorKind, FragmentId, NodeId, Result, SiteId};

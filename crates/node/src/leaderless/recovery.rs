@@ -6,13 +6,9 @@
 use super::layout::{Layout, Local, Placed};
 use super::wire::{Question, Reach};
 use super::{CopyId, Replicator, unavailable};
-use crate::copies::patience;
-use crate::node::Node;
 use atoll_model::leaderless::{Asked, Clock, Role, Standing};
-use atoll_model::{Error, FragmentId, Result, SiteId, Table};
-use atoll_ports::cluster::Transaction as _;
+use atoll_model::{FragmentId, Result, SiteId};
 use atoll_protocol::leaderless::Place;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -24,43 +20,9 @@ const SALVAGE_TIMEOUT: Duration = Duration::from_secs(3600);
 const REBUILD_WAIT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Accepts the loss of a fragment's data: see [`Replicator::accept_loss`].
-pub(crate) async fn accept_loss(node: &Arc<Node>, table: &Table, fragment: FragmentId) -> Result<bool> {
-    match &node.replicator {
-        Some(replicator) if table.leaderless().is_some() => replicator.accept_loss(fragment).await,
-        _ => Ok(false),
-    }
-}
-
-/// Replaces the rows of one replica with those of the others. If `wait` is set, returns when it serves again.
-pub(crate) async fn rebuild_replica(
-    node: &Arc<Node>,
-    table: &Table,
-    at: usize,
-    site: SiteId,
-    wait: bool,
-) -> Result<()> {
-    let fragment = &table.fragments[at];
-    let replicator = node.replicator.as_ref().ok_or_else(|| Error::internal("a leaderless table without a driver"))?;
-    table.check_may_rebuild(fragment, site, &node.definitions.load().site_name(site))?;
-    // Writers wait until the other replicas have every write of this one.
-    let txn = node.begin_own(patience());
-    txn.settle(table, Some(&fragment.name)).await?;
-    replicator.invalidate((fragment.id, site)).await?;
-    txn.rollback();
-    while wait && replicator.standing_of((fragment.id, site)).await.is_err() {
-        node.check_term()?;
-        if node.definitions.load().fragment_by_id(fragment.id).is_none() {
-            break;
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
-}
-
 impl Replicator {
     /// Makes a replica stale, wherever it is.
-    pub(super) async fn invalidate(&self, copy: CopyId) -> Result<()> {
+    pub(crate) async fn invalidate(&self, copy: CopyId) -> Result<()> {
         let layout = self.layout.load_full();
         if let Some(node) = layout.node_of(copy.1) {
             return self.ask(node, &Question::Invalidate(copy), REBUILD_WAIT).await;

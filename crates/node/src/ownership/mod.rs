@@ -11,11 +11,10 @@ mod guard;
 mod mark;
 mod site;
 
-use crate::coordinator::wall_clock;
-use crate::copies;
-use crate::node::Node;
 use crate::persist;
 use crate::term::Links;
+use crate::time::wall_clock;
+use atoll_macros::dyn_async;
 use atoll_model::{Catalog, ClusterId, Result, Site as Definition, SiteEngine, SiteId};
 use atoll_ports::cluster::DataDirectory;
 use atoll_ports::site::{Branch, BranchOptions, ParticipantId, Site};
@@ -36,6 +35,19 @@ const DIRECTORY_KEY: &[u8] = b"directory";
 
 /// How long an orderly stop waits for the sites to store their final marks.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Updates the catalog and the replicas when a monitor finds that a site and the data directory disagree.
+#[dyn_async]
+pub(crate) trait DataLossHandler: Send + Sync {
+    /// Returns true while the node is running and the site is in its catalog.
+    fn uses_site(&self, site: SiteId) -> bool;
+
+    /// Takes the replicas of a site that lost data out of service, and recreates its missing tables through `probe`.
+    async fn site_lost_data(&self, site: SiteId, probe: &dyn Site) -> Result<()>;
+
+    /// Rebuilds the embedded replicas that are older than those at `site`.
+    async fn site_is_newer(&self, site: SiteId) -> Result<()>;
+}
 
 /// What the guards of one run have in common.
 struct Context {
@@ -202,8 +214,8 @@ impl Ownership {
         let _ = tokio::time::timeout(RELEASE_TIMEOUT, writes).await;
     }
 
-    /// Tells the guards what a new catalog places on their sites, and starts monitors for new sites.
-    pub(crate) fn follow(&self, node: &Weak<Node>, catalog: &Catalog) {
+    /// Updates the guards with what a new catalog stores on their sites.
+    pub(crate) fn follow(&self, catalog: &Catalog) {
         let guards = self.all();
         if guards.is_empty() {
             return;
@@ -220,29 +232,33 @@ impl Ownership {
             if marked.contains(&id) {
                 guard.require_mark();
             }
-            if catalog.sites.contains_key(&id) && !guard.is_monitored.swap(true, Ordering::Relaxed) {
-                tokio::spawn(monitor(node.clone(), guard));
+        }
+    }
+
+    /// Starts a monitor for each site in `catalog` that has none yet.
+    pub(crate) fn start_monitors(&self, handler: &Weak<dyn DataLossHandler>, catalog: &Catalog) {
+        for guard in self.all() {
+            if catalog.sites.contains_key(&guard.definition.id) && !guard.is_monitored.swap(true, Ordering::Relaxed) {
+                tokio::spawn(monitor(handler.clone(), guard));
             }
         }
     }
 }
 
 /// Renews a site's mark and handles the loss of its data, until the site is dropped or altered, or the node stops.
-async fn monitor(node: Weak<Node>, guard: Arc<Guard>) {
+async fn monitor(handler: Weak<dyn DataLossHandler>, guard: Arc<Guard>) {
     let site = guard.definition.id;
-    let is_active = |node: &Arc<Node>| {
-        !guard.is_retired() && !node.coordinator.is_over() && node.definitions.load().sites.contains_key(&site)
-    };
+
     let mut has_warned = false;
-    while node.upgrade().is_some_and(|node| is_active(&node)) {
+    while !guard.is_retired() && handler.upgrade().is_some_and(|handler| handler.uses_site(site)) {
         let pause = match guard.check(&*guard.probe, Purpose::Renew).await {
             Status::Refused => return,
             Status::Open => RENEWAL_INTERVAL,
             status @ (Status::Lost | Status::Newer) => {
-                let Some(node) = node.upgrade() else { return };
+                let Some(handler) = handler.upgrade() else { return };
                 let recorded = match status {
-                    Status::Lost => record_loss(&node, &guard).await,
-                    _ => take_over(&node, &guard).await,
+                    Status::Lost => record_loss(&*handler, &guard).await,
+                    _ => take_over(&*handler, &guard).await,
                 };
                 if let Err(error) = recorded
                     && !std::mem::replace(&mut has_warned, true)
@@ -258,18 +274,15 @@ async fn monitor(node: Weak<Node>, guard: Arc<Guard>) {
 }
 
 /// Takes a site's replicas out of service, and then reopens the site. After a crash, all steps are repeated.
-async fn record_loss(node: &Arc<Node>, guard: &Guard) -> Result<()> {
-    copies::report_lost_site(node, guard.definition.id).await?;
-    // Only now: an empty table must never stand in for a replica that serves.
-    let definitions = node.definitions.load_full();
-    copies::create_missing_tables(&definitions, &*guard.probe).await?;
+async fn record_loss(handler: &dyn DataLossHandler, guard: &Guard) -> Result<()> {
+    handler.site_lost_data(guard.definition.id, &*guard.probe).await?;
     guard.check(&*guard.probe, Purpose::AcceptLoss).await;
     Ok(())
 }
 
 /// Rebuilds the embedded replicas that a restored directory shares with a newer site, and then opens the site.
-async fn take_over(node: &Arc<Node>, guard: &Guard) -> Result<()> {
-    copies::rebuild_embedded_replicas(node, guard.definition.id).await?;
+async fn take_over(handler: &dyn DataLossHandler, guard: &Guard) -> Result<()> {
+    handler.site_is_newer(guard.definition.id).await?;
     guard.check(&*guard.probe, Purpose::TakeOver).await;
     Ok(())
 }

@@ -4,13 +4,16 @@
 //!
 //! Invariants: a transaction that holds rows waits for no other row; what fails in a way that may pass is tried again, and anything else gives the succession up.
 
-use super::{Attempt, Splits, orders};
-use crate::coordinator;
-use crate::copies::{self, Key, Pace};
-use crate::node::Node;
+use super::{Attempt, SplitManager, orders};
+use crate::context::NodeContext;
+use crate::copies::{self, Pace};
+use crate::route;
+use crate::rows::{self, Key};
+use crate::serving::maintenance_options;
+use crate::time::wall_clock;
 use crate::transaction::Txn;
 use atoll_model::{Catalog, Error, ErrorKind, Fragmentation, RelationId, Result, SiteId, SuccessionStep, Table};
-use atoll_ports::cluster::{Cluster as _, MoveInfo, TableLock, Transaction as _};
+use atoll_ports::cluster::{MoveInfo, SiteInfo, TableLock, Transaction as _};
 use atoll_ports::site::{BranchOptions, Isolation, LockWait};
 use atoll_protocol::Backoff;
 use std::collections::btree_map::Entry;
@@ -29,12 +32,12 @@ const SWITCH: Duration = Duration::from_secs(5);
 const DOWN: Duration = Duration::from_secs(3);
 
 /// Sees to it that each succession has its task.
-pub(super) fn start_tasks(node: &Weak<Node>, splits: &Splits, catalog: &Catalog) {
+pub(super) fn start_tasks(splits: &Arc<SplitManager>, catalog: &Catalog) {
     for root in catalog.tables.values().filter(|t| !matches!(t.fragmentation, Fragmentation::Derived { .. })) {
         let Some(attempt) = root.heirs().first().map(|heir| heir.id) else { continue };
         if let Entry::Vacant(entry) = splits.building.lock().entry(attempt) {
             entry.insert(shown(catalog, root));
-            tokio::spawn(Builder::new(catalog, root, attempt).run(node.clone()));
+            tokio::spawn(Builder::new(catalog, root, attempt).run(Arc::downgrade(splits)));
         }
     }
 }
@@ -52,7 +55,7 @@ fn shown(catalog: &Catalog, root: &Table) -> MoveInfo {
         rows: 0,
         rows_estimated: 0,
         rows_written: 0,
-        began: Some(coordinator::wall_clock()),
+        began: Some(wall_clock()),
         last_error: None,
     }
 }
@@ -95,20 +98,20 @@ impl Builder {
         Builder { root: root.clone(), attempt, work, pace: Pace::default(), down_since: None }
     }
 
-    async fn run(mut self, node: Weak<Node>) {
+    async fn run(mut self, manager: Weak<SplitManager>) {
         let mut failures = 0;
         loop {
-            let Some(node) = node.upgrade() else { return };
-            let catalog = node.catalog();
+            let Some(manager) = manager.upgrade() else { return };
+            let catalog = manager.node.catalog.latest();
             if !self.is_under_way(&catalog) {
-                return self.end(&node, &catalog);
+                return self.end(&manager, &catalog);
             }
-            let Err(error) = self.step(&node).await else {
+            let Err(error) = self.step(&manager).await else {
                 (failures, self.down_since) = (0, None);
                 continue;
             };
-            self.failed(&node, error);
-            drop(node);
+            self.failed(&manager, error);
+            drop(manager);
             failures += 1;
             tokio::time::sleep(BACKOFF.after(failures)).await;
         }
@@ -118,8 +121,8 @@ impl Builder {
         catalog.tables.get(&self.root.id).and_then(|root| root.heirs().first()).is_some_and(|f| f.id == self.attempt)
     }
 
-    fn end(&self, node: &Node, catalog: &Catalog) {
-        let (table, splits) = (&self.root.name, &node.splits);
+    fn end(&self, manager: &SplitManager, catalog: &Catalog) {
+        let (table, splits) = (&self.root.name, manager);
         if catalog
             .tables
             .get(&self.root.id)
@@ -134,9 +137,9 @@ impl Builder {
         splits.building.lock().remove(&self.attempt);
     }
 
-    fn failed(&mut self, node: &Node, error: Error) {
+    fn failed(&mut self, manager: &SplitManager, error: Error) {
         use ErrorKind::{AdminShutdown, CannotConnectNow, CoordinatorChanged, SiteUnavailable};
-        self.show(node, |info| info.last_error = Some(error.message().to_owned()));
+        self.show(manager, |info| info.last_error = Some(error.message().to_owned()));
         self.pace.slower();
         let is_too_long = error.kind() == SiteUnavailable
             && self.down_since.get_or_insert_with(Instant::now).elapsed() > DOWN
@@ -157,34 +160,38 @@ impl Builder {
         !self.root.heirs().iter().flat_map(|heir| &heir.replicas).all(is_at_all)
     }
 
-    fn show(&self, node: &Node, change: impl FnOnce(&mut MoveInfo)) {
-        if let Some(info) = node.splits.building.lock().get_mut(&self.attempt) {
+    fn show(&self, manager: &SplitManager, change: impl FnOnce(&mut MoveInfo)) {
+        if let Some(info) = manager.building.lock().get_mut(&self.attempt) {
             change(info);
         }
     }
 
     /// Does the next piece of work, which stays the next one if that fails.
-    async fn step(&mut self, node: &Node) -> Result<()> {
+    async fn step(&mut self, manager: &SplitManager) -> Result<()> {
         let follows = match self.work.front() {
             Some(Work::Copy { table, at, after }) => {
                 let began = Instant::now();
-                let follows = self.copy(node, *table, *at, after.clone()).await?;
+                let follows = self.copy(manager, *table, *at, after.clone()).await?;
                 self.pace.went(began.elapsed());
                 follows
             }
             Some(Work::Held { table, at, keys }) => {
                 let (first, rest) = keys.split_at(1);
-                self.bequeath(node, *table, *at, first.to_vec(), LockWait::Wait).await?;
-                self.bequeath(node, *table, *at, rest.to_vec(), LockWait::SkipLocked).await?.into_iter().collect()
+                self.bequeath(&manager.node, *table, *at, first.to_vec(), LockWait::Wait).await?;
+                self.bequeath(&manager.node, *table, *at, rest.to_vec(), LockWait::SkipLocked)
+                    .await?
+                    .into_iter()
+                    .collect()
             }
             Some(Work::Check(table)) => {
                 let isolation = Isolation::RepeatableRead;
-                let txn = node.begin_own(BranchOptions { isolation, read_only: true, ..copies::patience() });
-                txn.check_heirs(&self.table(&txn, *table)?).await?;
+                let txn =
+                    Txn::begin(&manager.node, BranchOptions { isolation, read_only: true, ..maintenance_options() });
+                txn.target_fill().check_heirs(&self.table(&txn, *table)?).await?;
                 vec![]
             }
-            Some(Work::GiveUp(error)) => return self.give_up(node, error).await,
-            Some(Work::Switch) | None => return self.switch(node).await,
+            Some(Work::GiveUp(error)) => return self.give_up(manager, error).await,
+            Some(Work::Switch) | None => return self.switch(&manager.node).await,
         };
         self.work.pop_front();
         follows.into_iter().rev().for_each(|work| self.work.push_front(work));
@@ -199,24 +206,25 @@ impl Builder {
     }
 
     /// One chunk; the answer is what follows from it.
-    async fn copy(&self, node: &Node, id: RelationId, at: usize, after: Option<Key>) -> Result<Vec<Work>> {
-        let txn = node.begin_own(copies::patience());
+    async fn copy(&self, manager: &SplitManager, id: RelationId, at: usize, after: Option<Key>) -> Result<Vec<Work>> {
+        let txn = Txn::begin(&manager.node, maintenance_options());
         let table = self.table(&txn, id)?;
         // With this lock all have ended who wrote before there were heirs.
         txn.lock_table(&table, TableLock::Write).await?;
-        let source = Txn::first_replica(&table, at)?;
-        let run = copies::run_of(&*txn.branch_at(source.site).await?, &source, after, self.pace.rows()).await?;
+        let source = route::first_replica(&table, at)?;
+        let run =
+            rows::run_of(&*txn.branches().branch_at(source.site).await?, &source, after, self.pace.rows()).await?;
         txn.rollback();
         let keys: Vec<Key> = run.rows.iter().map(|row| table.key_of(row)).collect();
         let rest = (!run.whole).then(|| Work::Copy { table: id, at, after: keys.last().cloned() });
-        let held = self.bequeath(node, id, at, keys, LockWait::SkipLocked).await?;
-        let tables = node.catalog().co_located_tables(id);
+        let held = self.bequeath(&manager.node, id, at, keys, LockWait::SkipLocked).await?;
+        let tables = manager.node.catalog.latest().co_located_tables(id);
         let rows = |table: &Arc<Table>| {
             let sources = table.splitting.succession.iter().flat_map(|succession| &succession.sources);
-            sources.map(|source| node.statistics(table, *source).rows).sum::<u64>()
+            sources.map(|source| manager.node.sites.statistics(table, *source).rows).sum::<u64>()
         };
         let estimated = tables.iter().map(rows).sum();
-        self.show(node, |info| {
+        self.show(manager, |info| {
             info.rows += run.rows.len() as u64;
             (info.rows_written, info.rows_estimated) = (info.rows, estimated);
         });
@@ -226,7 +234,7 @@ impl Builder {
     /// Gives rows to the heirs, in a transaction; the answer is what is left of that.
     async fn bequeath(
         &self,
-        node: &Node,
+        node: &Arc<NodeContext>,
         id: RelationId,
         at: usize,
         keys: Vec<Key>,
@@ -235,37 +243,39 @@ impl Builder {
         if keys.is_empty() {
             return Ok(None);
         }
-        let txn = node.begin_own(copies::patience());
+        let txn = Txn::begin(node, maintenance_options());
         let table = self.table(&txn, id)?;
         txn.lock_table(&table, TableLock::Write).await?;
-        let keys = txn.bequeath(&table, at, keys, wait).await?;
+        let keys = txn.target_fill().bequeath(&table, at, keys, wait).await?;
         txn.commit().await?;
         Ok((!keys.is_empty()).then_some(Work::Held { table: id, at, keys }))
     }
 
     /// A transaction that alone can change the catalog, in which this succession is under way.
-    async fn in_charge(&self, node: &Node) -> Result<Arc<Txn>> {
-        let txn = node.begin_own(BranchOptions { lock_timeout: SWITCH, ..copies::patience() });
+    async fn in_charge(&self, node: &Arc<NodeContext>) -> Result<Arc<Txn>> {
+        let txn = Txn::begin(node, BranchOptions { lock_timeout: SWITCH, ..maintenance_options() });
         txn.lock_definitions(&[]).await?;
         self.table(&txn, self.root.id)?;
         Ok(txn)
     }
 
-    async fn switch(&self, node: &Node) -> Result<()> {
-        if let Some(site) = self.root.heirs().iter().flat_map(|heir| &heir.replicas).find(|site| node.is_down(**site)) {
-            let message = format!("site \"{}\" is down", node.catalog().site_name(*site));
+    async fn switch(&self, node: &Arc<NodeContext>) -> Result<()> {
+        if let Some(site) =
+            self.root.heirs().iter().flat_map(|heir| &heir.replicas).find(|site| node.sites.is_down(**site))
+        {
+            let message = format!("site \"{}\" is down", node.catalog.latest().site_name(*site));
             return Err(Error::new(ErrorKind::SiteUnavailable, message));
         }
         let txn = self.in_charge(node).await?;
         orders::switch(node, &txn, &self.root.name).await
     }
 
-    async fn give_up(&self, node: &Node, error: &Error) -> Result<()> {
-        let txn = self.in_charge(node).await?;
+    async fn give_up(&self, manager: &SplitManager, error: &Error) -> Result<()> {
+        let txn = self.in_charge(&manager.node).await?;
         txn.apply(orders::step(&self.root.name, SuccessionStep::GiveUp)).await?;
         tracing::error!(table = self.root.name, %error, "a change of fragments is given up");
         // First, so that whoever waits finds the reason.
-        node.splits.end(self.attempt, "failed", Some(error.clone()));
+        manager.end(self.attempt, "failed", Some(error.clone()));
         txn.commit().await.map(drop)
     }
 }

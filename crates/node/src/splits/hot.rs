@@ -3,12 +3,10 @@
 //! Invariant: what is decided here is an order like any other, so a wrong decision costs time and never a row.
 
 use super::load::{self, Load};
-use super::orders;
 use super::policy::{self, Decision, MOST_FRAGMENTS, Obstacle, Policy};
-use crate::node::Node;
-use crate::transaction::Describe as _;
+use super::{SplitManager, orders};
+use crate::rows::Describe;
 use atoll_model::{Error, ErrorKind, Fragmentation, RelationId, Reshape, Result, Table};
-use atoll_ports::cluster::Cluster as _;
 use atoll_ports::splits::HotFragment;
 use futures::future::join_all;
 use std::collections::BTreeMap;
@@ -24,16 +22,16 @@ const ASKED_RATE: f64 = 2.0;
 const ASKED_OPERATIONS: f64 = 20.0;
 
 /// Goes round until the node is gone.
-pub(super) async fn run(node: Weak<Node>) {
+pub(super) async fn run(manager: Weak<SplitManager>) {
     let (began, mut policies) = (Instant::now(), BTreeMap::<RelationId, Policy>::new());
     loop {
         tokio::time::sleep(ROUND).await;
-        let Some(node) = node.upgrade() else { return };
-        let catalog = node.catalog();
+        let Some(manager) = manager.upgrade() else { return };
+        let catalog = manager.node.catalog.latest();
         policies.retain(|id, _| catalog.tables.get(id).is_some_and(|table| table.splitting.auto));
         let roots: Vec<&Arc<Table>> = catalog.tables.values().filter(|table| table.splitting.auto).collect();
         let together: Vec<_> = roots.iter().map(|root| catalog.co_located_tables(root.id)).collect();
-        let loads = join_all(together.iter().map(|tables| load::together(&node, tables))).await;
+        let loads = join_all(together.iter().map(|tables| load::together(&manager.node, tables))).await;
         for (root, loads) in roots.into_iter().zip(loads) {
             let name = |at: usize| root.fragments[at].name.clone();
             let reshape = match policies.entry(root.id).or_default().step(began.elapsed(), root, &loads) {
@@ -42,7 +40,7 @@ pub(super) async fn run(node: Weak<Node>) {
                 None => continue,
             };
             tracing::info!(table = root.name, ?reshape, "the load calls for other fragments");
-            if let Err(error) = orders::begin(&node, &root.name, reshape, true).await {
+            if let Err(error) = orders::begin(&manager.node, &root.name, reshape, true).await {
                 tracing::info!(table = root.name, %error, "the fragments stay as they are for now");
             }
         }
@@ -50,8 +48,8 @@ pub(super) async fn run(node: Weak<Node>) {
 }
 
 /// One round now, which waits for what it begins.
-pub(super) async fn split_now(node: &Node, table: Option<&str>) -> Result<Vec<HotFragment>> {
-    let catalog = node.catalog();
+pub(super) async fn split_now(manager: &SplitManager, table: Option<&str>) -> Result<Vec<HotFragment>> {
+    let catalog = manager.node.catalog.latest();
     let roots: Vec<&Arc<Table>> = match table {
         Some(name) => {
             let missing = || Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist"));
@@ -72,12 +70,12 @@ pub(super) async fn split_now(node: &Node, table: Option<&str>) -> Result<Vec<Ho
     };
     // All are judged by the same moment.
     let together: Vec<_> = roots.iter().map(|root| catalog.co_located_tables(root.id)).collect();
-    let loads = join_all(together.iter().map(|tables| load::together(node, tables))).await;
+    let loads = join_all(together.iter().map(|tables| load::together(&manager.node, tables))).await;
     let mut found = vec![];
     for (root, loads) in roots.into_iter().zip(loads) {
         let (weights, floor) = weights(&loads);
         for at in policy::hot(&weights, floor) {
-            let (action, outcome) = split(node, root, at, &loads[at]).await;
+            let (action, outcome) = split(manager, root, at, &loads[at]).await;
             let detail = format!("{:.0} % of the load; {outcome}", 100.0 * weights[at] / weights.iter().sum::<f64>());
             found.push(HotFragment {
                 table: root.name.clone(),
@@ -100,7 +98,7 @@ fn weights(loads: &[Load]) -> (Vec<f64>, f64) {
 }
 
 /// Splits a hot fragment if that helps: what was done, and what there is to say of it.
-async fn split(node: &Node, root: &Table, at: usize, load: &Load) -> (&'static str, String) {
+async fn split(manager: &SplitManager, root: &Table, at: usize, load: &Load) -> (&'static str, String) {
     let why = match policy::obstacle(root, at, load) {
         Some(Obstacle::Kind) => "only fragments by hash and by range are split".to_owned(),
         Some(Obstacle::TooMany) => format!("a table is split by load into {MOST_FRAGMENTS} fragments at most"),
@@ -111,8 +109,8 @@ async fn split(node: &Node, root: &Table, at: usize, load: &Load) -> (&'static s
         None => {
             let reshape = Reshape::Split { fragment: root.fragments[at].name.clone(), at: None };
             let splitting = async {
-                let begun = orders::begin(node, &root.name, reshape, true).await?;
-                orders::wait_for(node, &begun).await.map(|()| begun.heirs)
+                let begun = orders::begin(&manager.node, &root.name, reshape, true).await?;
+                orders::wait_for(manager, &begun).await.map(|()| begun.heirs)
             };
             return match splitting.await {
                 Ok(heirs) => ("split", format!("now {}", heirs.join(" and "))),

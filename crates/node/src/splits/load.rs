@@ -2,11 +2,9 @@
 //!
 //! Invariant: a load is advice: a node that does not answer is left out, and nothing that is right depends on it.
 
-use super::meter::Reading;
-use super::sketch::TOLD;
-use crate::copies::{Key, same};
-use crate::node::Node;
-use crate::rows::compare_keys;
+use crate::context::NodeContext;
+use crate::meter::{Reading, TOLD};
+use crate::rows::{Key, compare_keys, same};
 use crate::term::Question;
 use atoll_model::{FragmentId, Fragmentation, RelationId, Table, Value};
 use std::cmp::Reverse;
@@ -92,10 +90,10 @@ pub(super) fn halving(keys: &[(Key, f64)]) -> Option<Key> {
 }
 
 /// Asks all nodes: for some tables, with samples; or for all, without.
-pub(super) async fn gather(node: &Node, tables: Option<Vec<RelationId>>) -> BTreeMap<FragmentId, Load> {
-    let own = node.splits.meters.read(tables.as_deref());
+pub(super) async fn gather(node: &Arc<NodeContext>, tables: Option<Vec<RelationId>>) -> BTreeMap<FragmentId, Load> {
+    let own = node.meters.read(tables.as_deref());
     let mut loads: BTreeMap<FragmentId, Load> = BTreeMap::new();
-    for reading in node.with_others(own, &Question::Loads(tables)).await {
+    for reading in node.role.with_others(own, &Question::Loads(tables)).await {
         let Reading { fragment, operations, per_second, heavy, sample } = reading;
         loads.entry(fragment).or_default().add(Load { operations, per_second, heavy, sample });
     }
@@ -103,7 +101,7 @@ pub(super) async fn gather(node: &Node, tables: Option<Vec<RelationId>>) -> BTre
 }
 
 /// The loads of tables that lie together, by the position of their fragments.
-pub(super) async fn together(node: &Node, tables: &[Arc<Table>]) -> Vec<Load> {
+pub(super) async fn together(node: &Arc<NodeContext>, tables: &[Arc<Table>]) -> Vec<Load> {
     let mut gathered = gather(node, Some(tables.iter().map(|table| table.id).collect())).await;
     let mut loads = vec![Load::default(); tables.first().map_or(0, |root| root.fragments.len())];
     for table in tables {

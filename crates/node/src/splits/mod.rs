@@ -2,7 +2,7 @@
 //!
 //! The catalog says which *heirs* are to take the place of which *sources* (`Table::splitting`); all writers write the heirs as well (`transaction/heirs.rs`).
 //! [`orders`] begins such a succession; at the node that leads, a task for each brings the heirs the rows that were there before, and switches ([`build`]).
-//! Every node counts what its transactions ask of each fragment ([`meter`], [`sketch`]); [`load`] adds that up, [`policy`] says what follows from it, without
+//! Every node counts what its transactions ask of each fragment ([`meter`]); [`load`] adds that up, [`policy`] says what follows from it, without
 //! I/O, and [`hot`] does that.
 //!
 //! Invariants: whatever is begun is in the catalog, so it goes on after a crash; heirs that writers have kept up serve only after their digests were seen to add
@@ -11,20 +11,18 @@
 mod build;
 mod hot;
 mod load;
-mod meter;
+
 mod orders;
 mod policy;
-mod sketch;
 
-pub(crate) use meter::Meters;
-
-use crate::node::Node;
+use crate::context::{CatalogObserver, NodeContext};
+use crate::meter;
 use crate::term::Question;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, FragmentId, Reshape, Result};
+use atoll_model::{Error, FragmentId, Reshape, Result};
 use atoll_ports::cluster::MoveInfo;
 use atoll_ports::splits::{FragmentLoad, HotFragment, Splitter};
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -36,10 +34,9 @@ const REMEMBERED: usize = 100;
 /// One succession among all that there ever were: the id of its first heir, in the table that the others are derived from.
 type Attempt = FragmentId;
 
-/// What a node knows of load and successions.
-#[derive(Default)]
-pub(crate) struct Splits {
-    pub(crate) meters: Meters,
+/// Runs the tasks that split and merge fragments, and tracks their progress.
+pub(crate) struct SplitManager {
+    node: Arc<NodeContext>,
     /// Those that have a task here.
     building: Mutex<BTreeMap<Attempt, MoveInfo>>,
     /// The last ones that have ended, with what they were given up for.
@@ -48,7 +45,19 @@ pub(crate) struct Splits {
     changed: Arc<Notify>,
 }
 
-impl Splits {
+impl SplitManager {
+    pub(crate) fn new(node: Arc<NodeContext>) -> Arc<Self> {
+        Arc::new(SplitManager { node, building: Mutex::default(), ended: Mutex::default(), changed: Arc::default() })
+    }
+
+    /// Starts the background tasks. They end when the manager is dropped.
+    pub(crate) fn start(self: &Arc<Self>) {
+        tokio::spawn(rotate_meters(Arc::downgrade(self)));
+        if self.node.role.runs_maintenance() {
+            tokio::spawn(hot::run(Arc::downgrade(self)));
+        }
+    }
+
     /// Rows of `atoll.moves`.
     pub(crate) fn moves(&self) -> Vec<MoveInfo> {
         let mut all: Vec<MoveInfo> = self.ended.lock().iter().map(|(_, info, _)| info.clone()).collect();
@@ -73,43 +82,28 @@ impl Splits {
     }
 }
 
-/// Begins the background work, which lasts until the node is gone.
-pub(crate) fn start(node: &Arc<Node>) {
-    node.follow_splits();
-    tokio::spawn(meter::run(Arc::downgrade(node)));
-    if node.leads() && node.island.is_none() {
-        tokio::spawn(hot::run(Arc::downgrade(node)));
+/// Starts a new measurement period at regular intervals.
+async fn rotate_meters(manager: Weak<SplitManager>) {
+    loop {
+        tokio::time::sleep(meter::PERIOD).await;
+        let Some(manager) = manager.upgrade() else { return };
+        manager.node.meters.begin_period();
     }
 }
 
-impl Node {
-    /// Another catalog is in force: its fragments have meters, and its successions have tasks.
-    pub(crate) fn follow_splits(&self) {
-        let definitions = self.definitions.load();
-        self.splits.meters.follow(&definitions);
-        if self.leads() && self.island.is_none() {
-            let this: Weak<Node> = Arc::downgrade(&self.handle());
-            build::start_tasks(&this, &self.splits, &definitions);
+impl CatalogObserver for SplitManager {
+    fn catalog_changed(self: Arc<Self>) {
+        let definitions = self.node.catalog.current.load();
+        self.node.meters.follow(&definitions);
+        if self.node.role.runs_maintenance() {
+            build::start_tasks(&self, &definitions);
         }
-        self.splits.changed.notify_waiters();
-    }
-
-    /// Makes sure that no node takes part that would write rows without their heirs.
-    pub(crate) async fn check_all_know_heirs(&self) -> Result<()> {
-        let Some(term) = &self.term else { return Ok(()) };
-        let (others, question) = (term.others(), Question::Loads(Some(vec![])));
-        let answers = join_all(others.iter().map(|who| term.ask::<Vec<meter::Reading>>(who.node, &question))).await;
-        let is_old = |answer: &Result<_>| answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotSupported);
-        match others.iter().zip(&answers).find(|(_, answer)| is_old(answer)) {
-            Some((who, _)) => Err(Error::unsupported(format!("node {} cannot split and merge fragments", who.node))
-                .hint("Upgrade all nodes first.")),
-            None => Ok(()),
-        }
+        self.changed.notify_waiters();
     }
 }
 
 #[dyn_async]
-impl Splitter for Node {
+impl Splitter for SplitManager {
     async fn reshape(&self, table: &str, reshape: Reshape) -> Result<()> {
         orders::reshape(self, table, reshape).await
     }
@@ -125,12 +119,12 @@ impl Splitter for Node {
             per_second: load.per_second,
             hot_keys: load.heavy,
         };
-        load::gather(self, None).await.into_iter().map(shown).collect()
+        load::gather(&self.node, None).await.into_iter().map(shown).collect()
     }
 
     async fn reset_loads(&self) -> Result<()> {
-        self.splits.meters.reset();
-        let Some(term) = &self.term else { return Ok(()) };
+        self.node.meters.reset();
+        let Some(term) = &self.node.role.term else { return Ok(()) };
         try_join_all(term.others().into_iter().map(|who| term.ask::<()>(who.node, &Question::ResetLoads)))
             .await
             .map(drop)

@@ -2,15 +2,17 @@
 //!
 //! Invariant: where writers cannot keep the heirs up to date, no catalog that has them is ever committed: one transaction begins, fills and switches.
 
-use super::{Attempt, load};
-use crate::copies::{self, Key};
-use crate::node::Node;
+use super::{Attempt, SplitManager, load};
+use crate::context::NodeContext;
+use crate::rows::Key;
+use crate::serving::maintenance_options;
+use crate::term::Question;
 use crate::transaction::Txn;
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, FragmentBounds, RelationId, Reshape, Result, SiteId, SuccessionStep,
     Table,
 };
-use atoll_ports::cluster::{Cluster as _, Transaction as _};
+use atoll_ports::cluster::{SiteInfo, Transaction as _};
 use atoll_ports::site::BranchOptions;
 use futures::TryStreamExt as _;
 use std::sync::Arc;
@@ -33,19 +35,19 @@ pub(super) struct Begun {
     pub(super) heirs: Vec<String>,
 }
 
-pub(super) async fn reshape(node: &Node, table: &str, reshape: Reshape) -> Result<()> {
-    wait_for(node, &begin(node, table, reshape, false).await?).await
+pub(super) async fn reshape(manager: &SplitManager, table: &str, reshape: Reshape) -> Result<()> {
+    wait_for(manager, &begin(&manager.node, table, reshape, false).await?).await
 }
 
 /// Begins a succession; one that is made under the tables' locks has ended as well.
-pub(super) async fn begin(node: &Node, table: &str, mut reshape: Reshape, by_load: bool) -> Result<Begun> {
-    let catalog = node.catalog();
+pub(super) async fn begin(node: &Arc<NodeContext>, table: &str, mut reshape: Reshape, by_load: bool) -> Result<Begun> {
+    let catalog = node.catalog.latest();
     if let Reshape::Split { fragment, at: at @ None } = &mut reshape {
         *at = halving_key(node, &catalog, catalog.fragment_named(Some(table), fragment)?).await?;
     }
-    let down = catalog.sites.keys().copied().filter(|site| node.is_down(*site)).collect();
+    let down = catalog.sites.keys().copied().filter(|site| node.sites.is_down(*site)).collect();
     let lock_timeout = if by_load { LOCK_BY_LOAD } else { LOCK };
-    let txn = node.begin_own(BranchOptions { lock_timeout, ..BranchOptions::default() });
+    let txn = Txn::begin(node, BranchOptions { lock_timeout, ..BranchOptions::default() });
     txn.apply(step(table, SuccessionStep::Begin { reshape, by_load, down })).await?;
     let catalog = txn.catalog();
     let tables = catalog.table(table).map(|table| catalog.co_located_tables(table.id)).unwrap_or_default();
@@ -54,7 +56,7 @@ pub(super) async fn begin(node: &Node, table: &str, mut reshape: Reshape, by_loa
     };
     if tables.iter().any(|table| table.fills_heirs_under_lock()) {
         for table in &tables {
-            txn.fill_heirs(table).await?;
+            txn.target_fill().fill_heirs(table).await?;
         }
         switch(node, &txn, table).await?;
     } else {
@@ -69,26 +71,26 @@ pub(super) fn step(table: &str, step: SuccessionStep) -> CatalogCommand {
 }
 
 /// Has the heirs serve, and commits.
-pub(super) async fn switch(node: &Node, txn: &Txn, table: &str) -> Result<()> {
+pub(super) async fn switch(node: &Arc<NodeContext>, txn: &Txn, table: &str) -> Result<()> {
     txn.apply(step(table, SuccessionStep::Switch)).await?;
-    let _serving = node.change_serving().await?;
+    let _serving = node.serving.change_serving().await?;
     txn.commit().await.map(drop)
 }
 
 /// Returns when the heirs serve.
-pub(super) async fn wait_for(node: &Node, begun: &Begun) -> Result<()> {
+pub(super) async fn wait_for(manager: &SplitManager, begun: &Begun) -> Result<()> {
     loop {
-        let changed = node.splits.changed.notified();
+        let changed = manager.changed.notified();
         tokio::pin!(changed);
         changed.as_mut().enable();
-        match node.catalog().tables.get(&begun.table) {
+        match manager.node.catalog.latest().tables.get(&begun.table) {
             Some(table) if table.splitting.generation > begun.generation => return Ok(()),
             Some(table) if table.heirs().first().is_some_and(|heir| heir.id == begun.attempt) => {}
-            _ => return Err(node.held_up((begun.attempt, SiteId(0))).await?.unwrap_or_else(cancelled)),
+            _ => return Err(failure(manager, begun.attempt).await?.unwrap_or_else(cancelled)),
         }
         tokio::select! {
             () = changed => {}
-            () = node.lost() => return Err(term_ended()),
+            () = manager.node.role.term_ended() => return Err(term_ended()),
         }
     }
 }
@@ -105,7 +107,11 @@ fn term_ended() -> Error {
 }
 
 /// The key at which a range is split: the one that halves its load, or else its rows.
-async fn halving_key(node: &Node, catalog: &Catalog, (table, at): (&Arc<Table>, usize)) -> Result<Option<Key>> {
+async fn halving_key(
+    node: &Arc<NodeContext>,
+    catalog: &Catalog,
+    (table, at): (&Arc<Table>, usize),
+) -> Result<Option<Key>> {
     if !matches!(table.fragments[at].bounds, FragmentBounds::Range { .. }) {
         return Ok(None);
     }
@@ -117,9 +123,9 @@ async fn halving_key(node: &Node, catalog: &Catalog, (table, at): (&Arc<Table>, 
 }
 
 /// About the middle one of the keys of a fragment's rows: of every second, fourth, … row, as there turn out to be more.
-async fn middle_key(node: &Node, table: &Arc<Table>, at: usize) -> Result<Option<Key>> {
-    let txn = node.begin_own(BranchOptions { read_only: true, ..copies::patience() });
-    let mut rows = txn.stored_columns(table, at, None, &table.fragmentation_positions()).await?;
+async fn middle_key(node: &Arc<NodeContext>, table: &Arc<Table>, at: usize) -> Result<Option<Key>> {
+    let txn = Txn::begin(node, BranchOptions { read_only: true, ..maintenance_options() });
+    let mut rows = txn.storage().stored_columns(table, at, None, &table.fragmentation_positions()).await?;
     let (mut keys, mut stride, mut seen) = (vec![], 1u64, 0u64);
     while let Some(batch) = rows.try_next().await? {
         for key in batch {
@@ -134,4 +140,12 @@ async fn middle_key(node: &Node, table: &Arc<Table>, at: usize) -> Result<Option
         }
     }
     Ok(load::halving(&keys))
+}
+
+/// Returns the error that ended a repartition, as the coordinator recorded it.
+async fn failure(manager: &SplitManager, attempt: Attempt) -> Result<Option<Error>> {
+    match manager.node.role.follows() {
+        None => Ok(manager.given_up(attempt)),
+        Some(term) => term.ask_lead(&Question::HeldUp(attempt, SiteId(0))).await,
+    }
 }

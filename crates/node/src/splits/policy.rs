@@ -6,7 +6,7 @@
 //! split, so a steady load never has one undo the other.
 
 use super::load::Load;
-use crate::copies::Key;
+use crate::rows::Key;
 use atoll_model::{FragmentBounds, FragmentId, Table, compare_bounds};
 use std::collections::BTreeMap;
 use std::time::Duration;

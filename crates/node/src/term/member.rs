@@ -47,7 +47,7 @@ impl Term {
     }
 
     /// The leading node's own part, with its end of a conversation with itself.
-    pub(super) fn leading(links: Arc<dyn Links>, me: Incarnation, own: Conversation) -> Arc<Term> {
+    pub(crate) fn leading(links: Arc<dyn Links>, me: Incarnation, own: Conversation) -> Arc<Term> {
         let (out, said) = mpsc::unbounded_channel();
         let term = Arc::new(Term::new(links, me, Locks::new(out.clone())));
         term.clone().attend(own.outgoing, own.incoming, out, said);

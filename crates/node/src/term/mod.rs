@@ -17,14 +17,11 @@
 //!
 //! Invariant: a node acts only while its lease lasts ([`Term::check`]), and nobody is given what it held before that is over.
 
-mod answers;
-mod lead;
 mod locks;
 mod member;
 mod reads;
-mod wire;
+pub(crate) mod wire;
 
-pub(crate) use lead::Lead;
 pub(crate) use locks::{Guard, Lock};
 pub(crate) use reads::{Asker, Elsewhere};
 pub(crate) use wire::{Question, Resource, Turn};
@@ -307,7 +304,7 @@ impl Term {
     }
 
     /// Has reads at these participants, or at all, ask every node first.
-    fn doubt(&self, participants: Option<&[ParticipantId]>) {
+    pub(crate) fn doubt(&self, participants: Option<&[ParticipantId]>) {
         let mut clearance = self.clearance.lock();
         clearance.doubts += 1;
         let doubt = clearance.doubts;

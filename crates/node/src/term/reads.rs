@@ -51,7 +51,7 @@ pub(crate) struct Asker {
 }
 
 impl Asker {
-    pub(super) fn new(epoch: u64, Conversation { outgoing, incoming }: Conversation) -> Asker {
+    pub(crate) fn new(epoch: u64, Conversation { outgoing, incoming }: Conversation) -> Asker {
         Asker { epoch, outgoing, incoming }
     }
 

@@ -36,7 +36,7 @@ pub(crate) enum Resource {
 
 /// How a conversation begins.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Opening {
+pub(crate) enum Opening {
     /// A node wants to take part in the term, and commits what all agree on under this number. It says [`Said`], and hears [`Heard`].
     Enter { writer: u64 },
     /// A read over these participants. It hears [`Turn`], and answers each [`Turn::Open`] with `()` when its snapshots are taken.
@@ -45,7 +45,7 @@ pub(super) enum Opening {
 
 /// What a node says to the one that keeps the view.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Said {
+pub(crate) enum Said {
     /// It wants a lock.
     Wants(Resource, Mode),
     /// It has this left of a lock.
@@ -60,7 +60,7 @@ pub(super) enum Said {
 
 /// What it hears.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Heard {
+pub(crate) enum Heard {
     /// It takes part, as this run.
     Admitted(Incarnation),
     /// Who takes part, with the version of this list.
@@ -155,12 +155,12 @@ impl Question {
 }
 
 /// A question, in a term.
-pub(super) fn question(epoch: u64, question: &Question) -> Result<Bytes> {
+pub(crate) fn question(epoch: u64, question: &Question) -> Result<Bytes> {
     write(question.since(), epoch, question)
 }
 
 /// Any other message of a term.
-pub(super) fn encode(epoch: u64, message: &impl Serialize) -> Result<Bytes> {
+pub(crate) fn encode(epoch: u64, message: &impl Serialize) -> Result<Bytes> {
     write(FIRST, epoch, message)
 }
 
@@ -173,7 +173,7 @@ fn write(version: u8, epoch: u64, message: &impl Serialize) -> Result<Bytes> {
 ///
 /// # Errors
 /// `CoordinatorChanged`: in another one; `NotSupported`: only later versions understand it; `ProtocolViolation`: damage.
-pub(super) fn decode<T: DeserializeOwned>(epoch: u64, message: &[u8]) -> Result<T> {
+pub(crate) fn decode<T: DeserializeOwned>(epoch: u64, message: &[u8]) -> Result<T> {
     let malformed = |error| Error::new(ErrorKind::ProtocolViolation, format!("a malformed message: {error}"));
     match message.split_first() {
         Some((FIRST..=VERSION, rest)) => {

@@ -1,28 +1,126 @@
-//! The transaction's parts at participants: opened at the first use, chosen for reading.
+//! A transaction's branches: one for each participant, opened on first use.
+//!
+//! Invariant: every savepoint covers every open branch, and no branch is opened after the transaction has ended.
 
-use super::{Route, Txn};
-use crate::sites::OpenSite;
-use atoll_model::{Error, ErrorKind, ReadBalance, RelationId, Result, SiteEngine, SiteId, Table, Value};
-use atoll_ports::cluster::FragmentRef;
-use atoll_ports::query::SiteQuery;
-use atoll_ports::session::BatchStream;
-use atoll_ports::site::{Branch, LockMode, LockWait, LockedRow, ParticipantId, Replica, ScanRequest};
-use futures::{StreamExt, TryStreamExt, stream};
+use super::catalog::CatalogView;
+use super::locks::LockSet;
+use super::snapshots::SnapshotState;
+use crate::admission::Admitted;
+use crate::context::NodeContext;
+use atoll_model::{Error, ErrorKind, RelationId, Result, SiteEngine, SiteId};
+use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId, ReadConsistency, Site};
+use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-impl Txn {
+/// Branches with their participants.
+pub(super) type BranchList = Vec<(ParticipantId, Arc<dyn Branch>)>;
+
+/// The open branches of a transaction.
+#[derive(Default)]
+pub(super) struct BranchSet {
+    state: Mutex<State>,
+    /// The admission permit, once the transaction uses an external database.
+    admitted: tokio::sync::Mutex<Option<Admitted>>,
+    /// True if the transaction consists of one read-only statement.
+    reads_once: AtomicBool,
+    /// True if the transaction reads at group leaders, whatever its options say.
+    has_left_followers: AtomicBool,
+}
+
+#[derive(Default)]
+struct State {
+    branches: BranchList,
+    /// For each savepoint of the transaction, the savepoints of its branches.
+    savepoints: Vec<Vec<(ParticipantId, u64)>>,
+    /// A site that failed, and whose failure allows a retry.
+    lost: Option<SiteId>,
+    finished: bool,
+}
+
+impl BranchSet {
+    pub(super) fn all(&self) -> BranchList {
+        self.state.lock().branches.clone()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.state.lock().branches.is_empty()
+    }
+
+    pub(super) fn has_writes(&self) -> bool {
+        self.state.lock().branches.iter().any(|(_, branch)| branch.has_writes())
+    }
+
+    pub(super) fn failed_site(&self) -> Option<SiteId> {
+        self.state.lock().lost
+    }
+
+    pub(super) fn set_single_read(&self) {
+        self.reads_once.store(true, Ordering::Relaxed);
+    }
+
+    /// Makes every branch take a new snapshot.
+    pub(super) fn begin_statement(&self) {
+        self.state.lock().branches.iter().for_each(|(_, branch)| branch.begin_statement());
+    }
+
+    pub(super) fn savepoint(&self) {
+        let mut state = self.state.lock();
+        let marks = state.branches.iter().map(|(participant, branch)| (*participant, branch.savepoint())).collect();
+        state.savepoints.push(marks);
+    }
+
+    pub(super) fn rollback_to(&self, savepoint: usize) {
+        let mut state = self.state.lock();
+        state.savepoints.truncate(savepoint + 1);
+        let Some(marks) = state.savepoints.get(savepoint) else { return };
+        for (participant, branch) in &state.branches {
+            if let Some((_, mark)) = marks.iter().find(|(marked, _)| marked == participant) {
+                branch.rollback_to(*mark);
+            }
+        }
+    }
+
+    /// Ends the transaction and returns its branches, or `None` if it has already ended.
+    pub(super) fn finish(&self) -> Option<BranchList> {
+        let mut state = self.state.lock();
+        if std::mem::replace(&mut state.finished, true) {
+            return None;
+        }
+        state.savepoints.clear();
+        Some(std::mem::take(&mut state.branches))
+    }
+
+    pub(super) fn release_admission(&self) {
+        // A task that is still waiting for a permit will find that the transaction has ended.
+        if let Ok(mut admitted) = self.admitted.try_lock() {
+            *admitted = None;
+        }
+    }
+}
+
+/// Opens branches, subject to admission control, and handles the failure of their sites.
+pub(crate) struct Branches<'a> {
+    pub(super) node: &'a NodeContext,
+    pub(super) options: &'a BranchOptions,
+    pub(super) branch_set: &'a BranchSet,
+    pub(super) lock_set: &'a LockSet,
+    pub(super) snapshot_state: &'a SnapshotState,
+    pub(super) catalog: CatalogView<'a>,
+}
+
+impl Branches<'_> {
     /// The branch that serves a site, which shows everything that clients were told to be committed.
     pub(crate) async fn branch_at(&self, site: SiteId) -> Result<Arc<dyn Branch>> {
-        let participant = self.node.participant(site)?;
+        let participant = self.node.sites.participant(site)?;
         if let Some(branch) = self.open_branch(participant)? {
             return Ok(branch);
         }
         let coordinator = &self.node.coordinator;
         if !coordinator.is_alone() {
             // First, so that who is lost meanwhile is known to be.
-            self.state.lock().view.begin(|| coordinator.moment());
+            self.snapshot_state.view.lock().begin(|| coordinator.moment());
             self.noting_loss(site, coordinator.clear(participant).await)?;
         }
         self.branch_as_it_is(site).await
@@ -46,7 +144,7 @@ impl Txn {
             self.admit(capacity.patience, false).await?;
         }
         let branch = open.site.begin(self.options_at(&*open.site)).await?;
-        let mut state = self.state.lock();
+        let mut state = self.branch_set.state.lock();
         if state.finished {
             return Err(ended());
         }
@@ -57,7 +155,7 @@ impl Txn {
         if !state.savepoints.is_empty() {
             let mark = branch.savepoint();
             for savepoint in &mut state.savepoints {
-                savepoint.branches.push((participant, mark));
+                savepoint.push((participant, mark));
             }
         }
         state.branches.push((participant, branch.clone()));
@@ -66,9 +164,9 @@ impl Txn {
 
     /// Has a place among the transactions that use databases from now on. `hurries`: others may wait for this one, whatever it has.
     pub(super) async fn admit(&self, patience: Duration, hurries: bool) -> Result<()> {
-        let mut admitted = self.admitted.lock().await;
+        let mut admitted = self.branch_set.admitted.lock().await;
         if admitted.is_none() {
-            let hurries = hurries || !self.held.lock().is_empty() || !self.state.lock().branches.is_empty();
+            let hurries = hurries || !self.lock_set.is_empty() || !self.branch_set.is_empty();
             *admitted = Some(self.node.admission.enter(patience, hurries).await?);
         }
         Ok(())
@@ -79,7 +177,7 @@ impl Txn {
         if !self.node.admission.is_needed() {
             return Ok(());
         }
-        let definitions = self.definitions();
+        let definitions = self.catalog.definitions();
         let fragments = definitions.tables.get(&table).into_iter().flat_map(|table| &table.fragments);
         let capacity = |site: &SiteId| self.node.sites.get(*site).ok()?.site.capacity();
         match fragments.flat_map(|fragment| &fragment.replicas).find_map(capacity) {
@@ -90,208 +188,105 @@ impl Txn {
 
     /// Whether the transaction is one statement that reads at one participant, and waits for nothing while it does.
     fn reads_there_alone(&self) -> bool {
-        let nothing_before = || {
-            let state = self.state.lock();
-            state.branches.is_empty() && state.view.is_of_one()
-        };
-        self.reads_once.load(Ordering::Relaxed) && self.node.coordinator.guards_reads(&self.options) && nothing_before()
+        let nothing_before = || self.branch_set.is_empty() && self.snapshot_state.view.lock().is_of_one();
+        self.branch_set.reads_once.load(Ordering::Relaxed)
+            && self.node.coordinator.guards_reads(self.options)
+            && nothing_before()
     }
 
     pub(super) fn open_branch(&self, participant: ParticipantId) -> Result<Option<Arc<dyn Branch>>> {
-        let state = self.state.lock();
+        let state = self.branch_set.state.lock();
         if state.finished {
             return Err(ended());
         }
         Ok(state.branches.iter().find(|(p, _)| *p == participant).map(|(_, b)| b.clone()))
     }
 
-    /// The copy of a fragment to read, the same one throughout a statement.
-    pub(super) fn choose(&self, table: &Table, at: usize) -> Option<SiteId> {
-        if table.leaderless().is_some() {
-            return self.working_copy(table, at);
-        }
-        let (fragment, reads) = (table.fragments.get(at)?, Route::of(table, at)?.reads);
-        if let [only] = reads {
-            return Some(*only);
-        }
-        let mut state = self.state.lock();
-        if let Some((_, site)) = state.choices.iter().find(|(f, _)| *f == fragment.id) {
-            return Some(*site);
-        }
-        let serving = self.node.sites.reachable(reads);
-        // Where the statement reads copies already, it can be joined.
-        let beside = serving.iter().find(|site| state.choices.iter().any(|(_, chosen)| chosen == *site)).copied();
-        // Of different copies, the same states have different numbers.
-        let notes = self.notes.load(Ordering::Relaxed);
-        let same = || serving.get(fragment.id.0 as usize % serving.len().max(1)).copied().filter(|_| notes);
-        let site = beside.or_else(same).or_else(|| self.balanced(table, &serving))?;
-        state.choices.push((fragment.id, site));
-        Some(site)
-    }
-
-    /// The one of some copies whose turn it is.
-    pub(super) fn balanced(&self, table: &Table, copies: &[SiteId]) -> Option<SiteId> {
-        match table.read_balance {
-            ReadBalance::RoundRobin => {
-                let turn = self.node.turn.fetch_add(1, Ordering::Relaxed);
-                copies.get(turn % copies.len().max(1)).copied()
-            }
-            ReadBalance::LeastLoaded => self.node.sites.least_loaded(copies),
-            ReadBalance::Nearest => self.node.sites.nearest(copies),
+    /// Waits until a participant shows everything that clients were told to be committed there.
+    pub(super) async fn clear(&self, participant: ParticipantId) -> Result<()> {
+        let cleared = self.node.coordinator.clear(participant).await;
+        match self.site_of(participant) {
+            Ok(site) => self.noting_loss(site, cleared),
+            Err(_) => cleared,
         }
     }
 
-    pub(super) fn replica_for_read(&self, fragment: &FragmentRef) -> Result<Replica> {
-        let site =
-            self.choose(&fragment.table, fragment.at).ok_or_else(|| no_fragment(&fragment.table, fragment.at))?;
-        Self::replica(&fragment.table, fragment.at, site)
-    }
-
-    pub(crate) fn replica(table: &Arc<Table>, at: usize, site: SiteId) -> Result<Replica> {
-        let fragment = table.fragments.get(at).ok_or_else(|| no_fragment(table, at))?;
-        table.check_not_lost(fragment)?;
-        Ok(Replica { site, fragment: fragment.id, table: table.clone() })
-    }
-
-    pub(super) fn route(table: &Table, at: usize) -> Result<Route<'_>> {
-        Route::of(table, at).ok_or_else(|| no_fragment(table, at))
-    }
-
-    /// The copy whose locks and unique entries stand for all copies.
-    pub(crate) fn first_replica(table: &Arc<Table>, at: usize) -> Result<Replica> {
-        let site = Self::route(table, at)?.locks.first().ok_or_else(|| no_fragment(table, at))?;
-        Self::replica(table, at, *site)
-    }
-
-    /// The same, of the copies at which this transaction works.
-    pub(super) async fn working_replica(&self, table: &Arc<Table>, at: usize) -> Result<Replica> {
-        let site = self.working_route(table, at).await?.locks.first().ok_or_else(|| no_fragment(table, at))?;
-        Self::replica(table, at, *site)
-    }
-
-    pub(super) fn scan_copy(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<(SiteId, BatchStream)> {
-        let replica = self.replica_for_read(fragment)?;
-        let site = replica.site;
-        let open = self.node.sites.get(site)?;
-        let (table, at) = (fragment.table.clone(), fragment.at);
-        let serves = move |txn: &Txn| txn.check_serves(&table, at, site);
-        let batches = self.read_at(&open, serves, move |branch| branch.scan(&replica, request))?;
-        if fragment.table.fragments[fragment.at].replicas.len() == 1 && open.site.engine() != SiteEngine::Quorum {
-            return Ok((site, batches));
+    /// Forgets a branch that has only taken a snapshot.
+    pub(super) fn give_up_branch(&self, participant: ParticipantId) {
+        let mut state = self.branch_set.state.lock();
+        let State { branches, savepoints, .. } = &mut *state;
+        branches.retain(|(p, _)| *p != participant);
+        for savepoint in savepoints {
+            savepoint.retain(|(p, _)| *p != participant);
         }
-        Ok((site, self.followed(&open, batches)))
     }
 
-    /// A query that a site answers.
-    pub(super) fn query_copies(&self, site: SiteId, query: SiteQuery) -> Result<BatchStream> {
-        let open = self.node.sites.get(site)?;
-        let read: Vec<(Arc<Table>, usize)> = query
-            .sources
-            .iter()
-            .flat_map(|source| source.fragments().map(|id| (&source.replica.table, id)))
-            .filter_map(|(table, id)| Some((table.clone(), table.fragments.iter().position(|f| f.id == id)?)))
-            .collect();
-        for (table, at) in &read {
-            table.check_not_lost(&table.fragments[*at])?;
-            self.note(&FragmentRef { table: table.clone(), at: *at });
-            self.node.splits.meters.count_scan(table, *at, None);
-        }
-        let serves = move |txn: &Txn| read.iter().try_for_each(|(table, at)| txn.check_serves(table, *at, site));
-        let batches = self.read_at(&open, serves, move |branch| branch.query(query))?;
-        Ok(self.followed(&open, batches))
+    pub(super) fn site_of(&self, participant: ParticipantId) -> Result<SiteId> {
+        let site = self.node.sites.of_participant(participant);
+        site.map(|site| site.id()).ok_or_else(|| Error::internal(format!("participant {participant} has no site")))
     }
 
-    /// What a site reads where others may have copies too: counted while it is under way, and told of like any other outcome if the site is lost meanwhile.
-    fn followed(&self, open: &OpenSite, batches: BatchStream) -> BatchStream {
-        let (this, site, reading) = (self.this.clone(), open.site.id(), Reading::start(open.scans.clone()));
-        let told = move |batch: Result<_>| {
-            let _ = &reading;
-            if batch.is_err()
-                && let Some(txn) = this.upgrade()
-            {
-                txn.noting_loss(site, batch)
-            } else {
-                batch
-            }
+    /// Whether it reads at followers of groups. Only a transaction that reads, in one snapshot, can.
+    fn reads_at_followers(&self) -> bool {
+        let BranchOptions { isolation, read_only, read_consistency, .. } = *self.options;
+        let only_reads = || match isolation {
+            Isolation::ReadCommitted => self.branch_set.reads_once.load(Ordering::Relaxed),
+            Isolation::RepeatableRead => read_only,
+            Isolation::Serializable => false,
         };
-        batches.map(told).boxed()
+        read_consistency == ReadConsistency::Follower
+            && only_reads()
+            && !self.branch_set.has_left_followers.load(Ordering::Relaxed)
     }
 
-    /// Reads in the branch of a site, which is begun for it where this is the first touch of the participant.
-    fn read_at(
-        &self,
-        open: &OpenSite,
-        serves: impl FnOnce(&Txn) -> Result<()> + Send + 'static,
-        read: impl FnOnce(&dyn Branch) -> Result<BatchStream> + Send + 'static,
-    ) -> Result<BatchStream> {
-        let may_read = self.leaderless.lock().may_read();
-        if let Some(branch) = self.ready_branch(open.site.participant())?.filter(|_| may_read) {
-            serves(self)?;
-            return read(&*branch);
+    /// How a branch behaves at a site.
+    pub(super) fn options_at(&self, site: &dyn Site) -> BranchOptions {
+        match self.options.read_consistency {
+            ReadConsistency::Follower if !self.reads_at_followers() || site.engine() != SiteEngine::Quorum => {
+                BranchOptions { read_consistency: ReadConsistency::Cluster, ..*self.options }
+            }
+            _ => *self.options,
         }
-        let (this, site) = (self.this.upgrade().ok_or_else(ended)?, open.site.id());
-        let opened = async move {
-            let branch = this.branch_for_read(site).await?;
-            serves(&this)?;
-            read(&*branch)
-        };
-        Ok(stream::once(opened).try_flatten().boxed())
     }
 
-    /// Locks rows at every participant that holds a copy; at each, the locks stand for all copies there.
-    pub(super) async fn lock_rows(
-        &self,
-        table: &Arc<Table>,
-        at: usize,
-        keys: &[Vec<Value>],
-        mode: LockMode,
-        wait: LockWait,
-    ) -> Result<Vec<LockedRow>> {
-        let replicas = self.working_route(table, at).await?.locks;
-        let first = Self::replica(table, at, *replicas.first().ok_or_else(|| no_fragment(table, at))?)?;
-        let locked = self.branch_at(first.site).await?.lock(&first, keys, mode, wait).await;
-        let mut locked = self.noting_loss(first.site, locked)?;
-        if replicas.len() > 1 {
-            let mut asked = vec![self.node.participant(first.site)?];
-            for site in &replicas[1..] {
-                let participant = self.node.participant(*site)?;
-                if !asked.contains(&participant) {
-                    asked.push(participant);
-                    let replica = Self::replica(table, at, *site)?;
-                    let here = self.branch_at(*site).await?.lock(&replica, keys, mode, wait).await;
-                    // Which of them the statement has read is not known here, and each knows only what changed since its own snapshot.
-                    for (row, here) in locked.iter_mut().zip(self.noting_loss(*site, here)?) {
-                        row.locked &= here.locked;
-                        row.changed |= here.changed;
-                    }
-                }
+    /// Reads at leaders from now on, and gives up branches at followers.
+    pub(super) fn leave_followers(&self) {
+        if !self.reads_at_followers() {
+            return;
+        }
+        self.branch_set.has_left_followers.store(true, Ordering::Relaxed);
+        for (participant, branch) in self.branch_set.all() {
+            let is_group =
+                self.node.sites.of_participant(participant).is_some_and(|site| site.engine() == SiteEngine::Quorum);
+            if is_group && !branch.has_locks() {
+                self.give_up_branch(participant);
             }
         }
-        Ok(locked)
+    }
+
+    /// An outcome of a site. If the site is down, and its copies can be set aside, that begins, and the transaction can be run again.
+    pub(super) fn noting_loss<T>(&self, site: SiteId, outcome: Result<T>) -> Result<T> {
+        let Err(error) = outcome else { return outcome };
+        let definitions = self.catalog.definitions();
+        if error.kind() == ErrorKind::SerializationFailure && definitions.is_group(site) {
+            // Its leader may be lost: the next one can do it.
+            self.branch_set.state.lock().lost = Some(site);
+        }
+        if error.kind() != ErrorKind::SiteUnavailable || !definitions.can_set_behind(site, false) {
+            return Err(error);
+        }
+        self.branch_set.state.lock().lost = Some(site);
+        self.node.serving.report_down(site);
+        let name = definitions.sites.get(&site).map_or("?", |s| s.name.as_str());
+        Err(Error::new(
+            ErrorKind::SerializationFailure,
+            format!("site \"{name}\" is down, its copies are being set aside"),
+        )
+        .detail(error.message().to_owned())
+        .hint("Run the transaction again."))
     }
 }
 
-/// Counts a scan as under way until its stream is dropped.
-struct Reading(Arc<AtomicUsize>);
-
-impl Reading {
-    fn start(scans: Arc<AtomicUsize>) -> Self {
-        scans.fetch_add(1, Ordering::Relaxed);
-        Reading(scans)
-    }
-}
-
-impl Drop for Reading {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-fn ended() -> Error {
+pub(super) fn ended() -> Error {
     Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended")
-}
-
-fn no_fragment(table: &Table, at: usize) -> Error {
-    Error::new(ErrorKind::SerializationFailure, format!("table \"{}\" has no fragment {at} any more", table.name))
-        .hint("Its definition has changed: run the transaction again.")
 }

@@ -9,38 +9,50 @@
 //! or not the session still waits for it.
 
 use super::Txn;
-use super::ddl::Ddl;
+use super::branches::BranchList;
+use super::catalog::CatalogView;
+use super::pending_catalog::Ddl;
+use super::usage::Usage;
+use crate::context::NodeContext;
 use crate::coordinator::{self, Ending, Part};
-use crate::others::Serving;
 use crate::persist::Purge;
+use crate::serving::Serving;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result, Timestamp};
-use atoll_ports::site::{Branch, Isolation, ParticipantId};
+use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId};
 use atoll_protocol::commit::Work;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-type Branches = Vec<(ParticipantId, Arc<dyn Branch>)>;
+/// Commits the branches of a transaction that has ended.
+pub(super) struct Committer<'a> {
+    pub(super) owner: &'a Txn,
+    pub(super) node: &'a NodeContext,
+    pub(super) id: u64,
+    pub(super) options: &'a BranchOptions,
+    pub(super) catalog: CatalogView<'a>,
+    pub(super) usage: Usage<'a>,
+}
 
-impl Txn {
+impl Committer<'_> {
     /// Commits what the transaction has done, and gives back what others may wait for.
-    pub(super) async fn commit_branches(&self, mut branches: Branches, ddl: Option<Ddl>) -> Result<Timestamp> {
+    pub(super) async fn commit_branches(&self, mut branches: BranchList, ddl: Option<Ddl>) -> Result<Timestamp> {
         let changes_catalog = ddl.as_ref().is_some_and(Ddl::has_changes);
         let wrote = changes_catalog || branches.iter().any(|(_, branch)| branch.has_writes());
-        let still_takes_part = if wrote { self.node.check_term() } else { Ok(()) };
+        let still_takes_part = if wrote { self.node.role.check_term() } else { Ok(()) };
         if let Err(error) = still_takes_part {
-            self.release(ddl);
+            self.owner.release(ddl);
             return Err(error);
         }
         let _serving = match self.share_serving(wrote).await {
             Ok(guard) => guard,
             Err(error) => {
-                self.release(ddl);
+                self.owner.release(ddl);
                 return Err(error);
             }
         };
         let counts = |branch: &Arc<dyn Branch>| wrote && branch.has_locks();
-        let home = self.node.home().participant();
+        let home = self.node.home.site.participant();
         let mut deciding = branches.iter().filter(|(_, branch)| counts(branch)).map(|(p, _)| *p);
         let alone = match (deciding.next(), deciding.next()) {
             (_, Some(_)) => false,
@@ -49,25 +61,25 @@ impl Txn {
         };
         if alone && !changes_catalog {
             let outcome = commit_alone(branches, counts).await;
-            self.settled(&outcome);
-            self.release(ddl.filter(|_| outcome.is_err()));
+            self.usage.settled(&outcome);
+            self.owner.release(ddl.filter(|_| outcome.is_err()));
             return outcome;
         }
         let dropped = match self.prepare_catalog(&mut branches, ddl.as_ref()).await {
             Ok(dropped) => dropped,
             Err(error) => {
-                self.release(ddl);
+                self.owner.release(ddl);
                 return Err(error);
             }
         };
-        let Some(txn) = self.this.upgrade() else { return Err(Error::internal("a transaction outlived itself")) };
+        let Some(txn) = self.owner.this.upgrade() else { return Err(Error::internal("a transaction outlived itself")) };
         let settle = Box::new(Settle { txn, ddl, dropped });
         if alone {
             // In a task of its own, so that a catalog that was committed comes into force also if nobody waits any more.
             let committing = tokio::spawn(async move {
                 let counts = |branch: &Arc<dyn Branch>| branch.has_locks();
                 let outcome = commit_alone(branches, counts).await;
-                settle.txn.settled(&outcome);
+                settle.txn.usage().settled(&outcome);
                 settle.end(outcome.is_ok()).await;
                 outcome
             });
@@ -89,36 +101,36 @@ impl Txn {
         if !wrote || self.options.isolation != Isolation::Serializable {
             return Ok(None);
         }
-        let guard = self.node.share_serving(self.options.lock_timeout).await?;
-        self.check_unmoved()?;
+        let guard = self.node.serving.share_serving(self.options.lock_timeout).await?;
+        self.catalog.check_unmoved()?;
         Ok(Some(guard))
     }
 
     /// Puts the changed catalog into the branch at home.
-    async fn prepare_catalog(&self, branches: &mut Branches, ddl: Option<&Ddl>) -> Result<Vec<Purge>> {
+    async fn prepare_catalog(&self, branches: &mut BranchList, ddl: Option<&Ddl>) -> Result<Vec<Purge>> {
         let Some(ddl) = ddl.filter(|ddl| ddl.has_changes()) else { return Ok(vec![]) };
-        let home = self.node.home().participant();
+        let home = self.node.home.site.participant();
         let branch = match branches.iter().find(|(p, _)| *p == home) {
             Some((_, branch)) => branch.clone(),
             None => {
-                let branch = self.node.home().begin(self.options).await?;
+                let branch = self.node.home.site.begin(*self.options).await?;
                 branches.push((home, branch.clone()));
                 branch
             }
         };
-        ddl.write(&self.node, &*branch).await
+        ddl.write(self.node, &*branch).await
     }
 
     /// The branches as the coordinator wants them.
     fn parts(
         &self,
-        branches: Branches,
+        branches: BranchList,
         counts: impl Fn(&Arc<dyn Branch>) -> bool,
     ) -> Result<BTreeMap<ParticipantId, Part>> {
-        let committed = self.node.definitions.load();
-        let mut known = vec![self.node.home().participant()];
+        let committed = self.node.catalog.current.load();
+        let mut known = vec![self.node.home.site.participant()];
         for id in committed.sites.keys() {
-            known.push(self.node.participant(*id)?);
+            known.push(self.node.sites.participant(*id)?);
         }
         let mut parts = BTreeMap::new();
         for (p, branch) in branches {
@@ -146,9 +158,9 @@ impl Txn {
 
 /// Commits with at most one participant whose commit matters: the others, which may still find that their reads fit no serial order,
 /// come first.
-async fn commit_alone(branches: Branches, counts: impl Fn(&Arc<dyn Branch>) -> bool) -> Result<Timestamp> {
+async fn commit_alone(branches: BranchList, counts: impl Fn(&Arc<dyn Branch>) -> bool) -> Result<Timestamp> {
     let mut timestamp = Timestamp(0);
-    let (writers, readers): (Branches, Branches) = branches.into_iter().partition(|(_, branch)| counts(branch));
+    let (writers, readers): (BranchList, BranchList) = branches.into_iter().partition(|(_, branch)| counts(branch));
     for (_, branch) in readers.into_iter().chain(writers) {
         timestamp = branch.commit().await?;
     }

@@ -2,22 +2,19 @@
 //!
 //! Invariant: nothing is read of a copy that lacks what the session has seen, or what a read quorum had when the statement first came to it.
 
-use super::{Route, Txn};
-use crate::leaderless::{CopyId, Replicator};
+use super::branches::Branches;
+use super::usage::Usage;
+use crate::context::NodeContext;
+use crate::leaderless::CopyId;
+use crate::route::{self, Route};
 use atoll_model::leaderless::{Clock, REQUEST_CONSTRAINT};
-use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, Fragment, FragmentId, Result, SiteId, Table, TableChange,
-};
-use atoll_ports::cluster::TableLock;
+use atoll_model::{Error, ErrorKind, FragmentId, Result, SiteId, Table};
 use atoll_ports::leaderless::{Achieved, SessionClock};
-use atoll_ports::site::{Isolation, RowChange};
+use atoll_ports::site::{BranchOptions, Isolation, RowChange};
 use futures::future::{join_all, try_join_all};
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// Fragments whose copies are brought up to each other at a time.
-const AT_ONCE: usize = 16;
 
 /// What a transaction keeps of this.
 #[derive(Default)]
@@ -62,23 +59,30 @@ impl Leaderless {
     }
 }
 
-impl Txn {
-    fn replicator(&self) -> Result<&Arc<Replicator>> {
-        self.node.replicator.as_ref().ok_or_else(|| Error::unsupported("this node has no store for leaderless tables"))
-    }
+/// Chooses the replicas of leaderless tables, brings them up to date, and waits for write quorums.
+pub(super) struct LeaderlessAccess<'a> {
+    pub(super) node: &'a NodeContext,
+    pub(super) options: &'a BranchOptions,
+    pub(super) leaderless_state: &'a Mutex<Leaderless>,
+    pub(super) catch_up_lock: &'a tokio::sync::Mutex<()>,
+    pub(super) branches: Branches<'a>,
+    pub(super) usage: Usage<'a>,
+}
 
+impl LeaderlessAccess<'_> {
     /// The copy of a leaderless table's fragment at which the transaction works.
     pub(super) fn working_copy(&self, table: &Table, at: usize) -> Option<SiteId> {
         let fragment = table.leaderless().and(table.fragments.get(at))?;
-        let mut part = self.leaderless.lock();
+        let mut part = self.leaderless_state.lock();
         let Leaderless { session, used, due, .. } = &mut *part;
         let known = used.get(&fragment.id).copied().filter(|used| fragment.replicas.contains(&used.site));
         let mut copy = match known {
             Some(used) => used,
             None => {
-                let usable = self.replicator().map(|replicator| replicator.usable(fragment)).unwrap_or_default();
+                let usable = self.node.replicator().map(|replicator| replicator.usable(fragment)).unwrap_or_default();
                 let last = session.as_ref().and_then(|session| session.of(fragment.id).at);
-                let site = last.filter(|site| usable.contains(site)).or_else(|| self.balanced(table, &usable));
+                let site =
+                    last.filter(|site| usable.contains(site)).or_else(|| self.node.sites.balanced(table, &usable));
                 let site = site.or(fragment.replicas.first().copied())?;
                 Used { site, is_current: false, is_locked: false, is_written: false }
             }
@@ -92,10 +96,10 @@ impl Txn {
 
     /// As [`Txn::route`], but for a leaderless table with the one copy that is worked at, which has caught up.
     pub(super) async fn working_route<'a>(&self, table: &'a Table, at: usize) -> Result<Route<'a>> {
-        let route = Self::route(table, at)?;
+        let route = route::of_fragment(table, at)?;
         let Some(site) = self.working_copy(table, at) else { return Ok(route) };
         self.catch_up(false).await?;
-        if let Some(used) = self.leaderless.lock().used.get_mut(&table.fragments[at].id) {
+        if let Some(used) = self.leaderless_state.lock().used.get_mut(&table.fragments[at].id) {
             used.is_locked = true;
         }
         Ok(route.at(site))
@@ -103,7 +107,7 @@ impl Txn {
 
     /// Has the copies that are chosen catch up. `reads`: snapshots have to show that; locks show the newest rows anyway.
     pub(super) async fn catch_up(&self, reads: bool) -> Result<()> {
-        if self.leaderless.lock().may_read() {
+        if self.leaderless_state.lock().may_read() {
             return Ok(());
         }
         Box::pin(self.catch_up_due(reads)).await
@@ -115,10 +119,10 @@ impl Txn {
                 .detail("Other copies take writes that this transaction cannot know of.")
                 .hint("Use REPEATABLE READ, or replication = 'quorum'."));
         }
-        let (replicator, _turn) = (self.replicator()?, self.catching_up.lock().await);
+        let (replicator, _turn) = (self.node.replicator()?, self.catch_up_lock.lock().await);
         loop {
             let (due, session, has_read) = {
-                let mut part = self.leaderless.lock();
+                let mut part = self.leaderless_state.lock();
                 if part.may_read() {
                     return Ok(());
                 }
@@ -132,13 +136,13 @@ impl Txn {
             for (copy, standing) in due.iter().zip(standings) {
                 standing.map_or(Ok(()), |standing| self.see_merged(copy.1, standing.merged_at, has_read, reads))?;
             }
-            self.leaderless.lock().due.retain(|copy| !due.contains(copy));
+            self.leaderless_state.lock().due.retain(|copy| !due.contains(copy));
         }
     }
 
     /// Makes sure that the snapshot at a site shows what was merged there by a time.
     fn see_merged(&self, site: SiteId, merged_at: u64, has_read: bool, reads: bool) -> Result<()> {
-        let Some(branch) = self.open_branch(self.node.participant(site)?)? else { return Ok(()) };
+        let Some(branch) = self.branches.open_branch(self.node.sites.participant(site)?)? else { return Ok(()) };
         let per_statement = self.options.isolation == Isolation::ReadCommitted;
         if per_statement && !has_read {
             branch.begin_statement();
@@ -152,15 +156,9 @@ impl Txn {
         Ok(())
     }
 
-    /// Makes sure, once a snapshot is taken, that it shows a whole copy. Of one at another node, the commit makes sure.
-    pub(super) fn check_whole(&self, table: &Table, at: usize, site: SiteId) -> Result<()> {
-        let Some(fragment) = table.leaderless().and(table.fragments.get(at)) else { return Ok(()) };
-        self.replicator()?.check_not_void((fragment.id, site))
-    }
-
     /// A savepoint was returned to: the copies that a statement has failed to bring up are not waited for by the next one.
     pub(super) fn forget_due(&self) {
-        let mut part = self.leaderless.lock();
+        let mut part = self.leaderless_state.lock();
         for (fragment, _) in std::mem::take(&mut part.due) {
             if part.used.get(&fragment).is_some_and(|used| !used.is_locked) {
                 part.used.remove(&fragment);
@@ -168,24 +166,9 @@ impl Txn {
         }
     }
 
-    /// Refuses changes that would make a row another one: that is a DELETE and an INSERT, which meet conflicts each by itself.
-    pub(super) fn check_keys_stay(table: &Table, changes: &[RowChange]) -> Result<()> {
-        let key = if table.leaderless().is_some() { table.key_positions() } else { return Ok(()) };
-        let moves = |change: &RowChange| match change {
-            RowChange::Update { old, new } => key.iter().any(|at| !old[*at].matches(&new[*at])),
-            RowChange::Insert(_) | RowChange::Delete(_) => false,
-        };
-        if !changes.iter().any(moves) {
-            return Ok(());
-        }
-        Err(Error::unsupported(format!("UPDATE of the key of leaderless table \"{}\" is not supported", table.name))
-            .detail("By the key, copies know which of their rows are the same.")
-            .hint("DELETE the row, and INSERT another one."))
-    }
-
     /// Refuses a write under a request id to a table that keeps none: whoever relies on the id would have it count twice.
     pub(super) fn check_keeps_request(&self, table: &Table) -> Result<()> {
-        if table.leaderless().is_some() || self.leaderless.lock().request.is_none() {
+        if table.leaderless().is_some() || self.leaderless_state.lock().request.is_none() {
             return Ok(());
         }
         Err(Error::unsupported(format!("table \"{}\" is not leaderless, and keeps no request ids", table.name))
@@ -197,28 +180,28 @@ impl Txn {
     /// Applies changes at the copy that is worked at.
     pub(super) async fn apply_leaderless(&self, table: &Arc<Table>, at: usize, changes: Vec<RowChange>) -> Result<()> {
         let site = self.working_route(table, at).await?.writes.first().copied();
-        let replica = Self::replica(table, at, site.ok_or_else(|| Error::internal("a fragment has no copy"))?)?;
-        let (replicator, copy) = (self.replicator()?, (replica.fragment, replica.site));
+        let replica = route::replica(table, at, site.ok_or_else(|| Error::internal("a fragment has no copy"))?)?;
+        let (replicator, copy) = (self.node.replicator()?, (replica.fragment, replica.site));
         let (is_first, request) = {
-            let part = self.leaderless.lock();
+            let part = self.leaderless_state.lock();
             let used = part.used.get(&replica.fragment);
             (used.is_none_or(|used| !used.is_written), part.request.clone())
         };
         if is_first {
             replicator.check_clock(replica.site).await?;
             replicator.check_write_quorum(copy)?;
-            self.leaderless.lock().used.entry(replica.fragment).and_modify(|used| used.is_written = true);
+            self.leaderless_state.lock().used.entry(replica.fragment).and_modify(|used| used.is_written = true);
         }
-        self.uses(replica.fragment, replica.site, true);
+        self.usage.uses(replica.fragment, replica.site, true);
         self.node.sites.get(replica.site)?.written.count(&changes);
-        let branch = self.branch_at(replica.site).await?;
+        let branch = self.branches.branch_at(replica.site).await?;
         let Some(request) = request else { return branch.apply(&replica, changes).await };
         let outcome = branch.apply_once(&replica, changes, &request).await;
         if outcome.as_ref().is_err_and(|error| error.constraint_name() == Some(REQUEST_CONSTRAINT)) {
             // This answer takes the place of the acknowledgement that was lost, and promises as much.
             let clock = replicator.standing_of(copy).await?.clock;
             let achieved = replicator.spread(copy, clock.clone()).await?;
-            if let Some(session) = &self.leaderless.lock().session {
+            if let Some(session) = &self.leaderless_state.lock().session {
                 session.saw(copy.0, &clock, Some(copy.1));
                 session.wrote(Some(achieved));
             }
@@ -228,14 +211,14 @@ impl Txn {
 
     /// Before the commit: enough copies can be reached for it.
     pub(super) fn check_write_quorums(&self) -> Result<()> {
-        let part = self.leaderless.lock();
+        let part = self.leaderless_state.lock();
         let mut written = part.used.iter().filter(|(_, used)| used.is_written);
-        written.try_for_each(|(fragment, used)| self.replicator()?.check_write_quorum((*fragment, used.site)))
+        written.try_for_each(|(fragment, used)| self.node.replicator()?.check_write_quorum((*fragment, used.site)))
     }
 
     /// However the transaction ends: the session has seen what the copies have, as far as that is known without asking.
     pub(super) fn note_seen(&self) {
-        let part = self.leaderless.lock();
+        let part = self.leaderless_state.lock();
         let (Some(replicator), Some(session)) = (&self.node.replicator, &part.session) else { return };
         for (fragment, used) in part.used.iter().filter(|(fragment, _)| !part.due.iter().any(|due| due.0 == **fragment))
         {
@@ -247,7 +230,7 @@ impl Txn {
     /// After the commit: waits for the write quorums, and tells the session what it has seen.
     pub(super) async fn acknowledge(&self, wrote: bool) -> Result<()> {
         let (used, session) = {
-            let mut part = self.leaderless.lock();
+            let mut part = self.leaderless_state.lock();
             let Leaderless { used, due, .. } = &mut *part;
             used.retain(|fragment, _| !due.iter().any(|due| due.0 == *fragment));
             (std::mem::take(used), part.session.clone())
@@ -272,7 +255,7 @@ impl Txn {
         wrote: bool,
         session: Option<&SessionClock>,
     ) -> Result<Option<Achieved>> {
-        let (replicator, copy) = (self.replicator()?, (fragment, used.site));
+        let (replicator, copy) = (self.node.replicator()?, (fragment, used.site));
         let is_written = used.is_written && wrote;
         if !replicator.knows(fragment) || (!is_written && session.is_none()) {
             return Ok(None);
@@ -280,7 +263,7 @@ impl Txn {
         let asking = async {
             if is_written {
                 // After two phases, the last one may still be on its way.
-                self.node.coordinator.clear(self.node.participant(used.site)?).await?;
+                self.node.coordinator.clear(self.node.sites.participant(used.site)?).await?;
             }
             replicator.standing_of(copy).await
         };
@@ -292,74 +275,6 @@ impl Txn {
         replicator.wrote();
         replicator.spread(copy, Clock::from_iter([(used.site, standing.clock.get(used.site))])).await.map(Some)
     }
-
-    /// Has the copies of leaderless tables be the same before a command changes what they are. The tables are locked.
-    pub(super) async fn settle_for(&self, before: &Catalog, next: &Catalog, command: &CatalogCommand) -> Result<()> {
-        let has_leaderless = |catalog: &Catalog| catalog.tables.values().any(|table| table.leaderless().is_some());
-        if let Some(term) = self.node.term.as_ref().filter(|_| has_leaderless(next) && !has_leaderless(before)) {
-            self.replicator()?.check_versions(term.others().into_iter().map(|who| who.node)).await?;
-        }
-        let is_away =
-            |fragment: &Fragment| fragment.replicas.iter().all(|site| self.check_takes_part(before, *site).is_err());
-        let changed =
-            before.tables.iter().filter(|(id, table)| !next.tables.get(id).is_some_and(|t| Arc::ptr_eq(t, table)));
-        for table in changed.map(|(_, table)| table).filter(|table| table.leaderless().is_some()) {
-            match command {
-                // A copy that is cut off does no harm by going on as before.
-                CatalogCommand::BeginMove { .. }
-                | CatalogCommand::CancelMove { .. }
-                | CatalogCommand::SetBehind { .. }
-                | CatalogCommand::LoseSite { .. }
-                | CatalogCommand::Rejoin { .. }
-                | CatalogCommand::AlterTable { change: TableChange::SetLeaderless(_), .. } => {}
-                // Rows of it are lost, or as good as that. No node could be removed otherwise.
-                CatalogCommand::DropTable { .. } if table.fragments.iter().any(is_away) => {}
-                CatalogCommand::PromoteCopy { fragment, .. } => self.settle(table, Some(fragment)).await?,
-                _ => self.settle(table, None).await?,
-            }
-        }
-        Ok(())
-    }
-
-    /// Locks a leaderless table against writers, and has its copies be the same: those of one fragment, or of all.
-    ///
-    /// # Errors
-    /// `SiteUnavailable`: one cannot be reached, or its node takes no part in the term, so that it may be taking writes.
-    pub(crate) async fn settle(&self, table: &Table, only: Option<&str>) -> Result<()> {
-        if table.leaderless().is_none() {
-            return Ok(());
-        }
-        self.hold(table.id, TableLock::Exclusive).await?;
-        let (replicator, committed) = (self.replicator()?, self.node.definitions.load_full());
-        let Some(table) = committed.tables.get(&table.id) else { return Ok(()) };
-        let fragments = table.fragments.iter().filter(|fragment| only.is_none_or(|name| fragment.name == name));
-        let copies: Vec<(FragmentId, Vec<SiteId>)> = fragments.map(|f| (f.id, f.written().collect())).collect();
-        let needs_all = |error: Error| {
-            let message = format!("this needs all copies of leaderless table \"{}\"", table.name);
-            Error::new(error.kind(), format!("{message}: {}", error.message()))
-                .detail("One that is cut off may be taking writes.")
-                .hint("Try again when it is back, or when the move is done. REMOVE NODE gives up a node for good.")
-        };
-        let mut sites: Vec<SiteId> = copies.iter().flat_map(|(_, sites)| sites).copied().collect();
-        sites.sort_unstable();
-        sites.dedup();
-        for site in sites {
-            self.check_takes_part(&committed, site).map_err(needs_all)?;
-            self.node.coordinator.clear(self.node.participant(site)?).await.map_err(needs_all)?;
-        }
-        let each: Vec<_> = copies.iter().map(|(fragment, sites)| replicator.settle(*fragment, sites)).collect();
-        stream::iter(each).buffer_unordered(AT_ONCE).try_collect::<()>().await.map_err(needs_all)
-    }
-
-    fn check_takes_part(&self, catalog: &Catalog, site: SiteId) -> Result<()> {
-        let (Some(term), Some(node)) = (&self.node.term, catalog.sites.get(&site).and_then(|site| site.node())) else {
-            return Ok(());
-        };
-        if node == term.links().me() || term.others().iter().any(|who| who.node == node) {
-            return Ok(());
-        }
-        Err(Error::new(ErrorKind::SiteUnavailable, format!("site \"{}\" is unavailable", catalog.site_name(site))))
-    }
 }
 
 fn unconfirmed(cause: &Error) -> Error {
@@ -369,4 +284,19 @@ fn unconfirmed(cause: &Error) -> Error {
     )
     .detail(cause.message().to_owned())
     .indeterminate()
+}
+
+/// Refuses changes that would make a row another one: that is a DELETE and an INSERT, which meet conflicts each by itself.
+pub(super) fn check_keys_stay(table: &Table, changes: &[RowChange]) -> Result<()> {
+    let key = if table.leaderless().is_some() { table.key_positions() } else { return Ok(()) };
+    let moves = |change: &RowChange| match change {
+        RowChange::Update { old, new } => key.iter().any(|at| !old[*at].matches(&new[*at])),
+        RowChange::Insert(_) | RowChange::Delete(_) => false,
+    };
+    if !changes.iter().any(moves) {
+        return Ok(());
+    }
+    Err(Error::unsupported(format!("UPDATE of the key of leaderless table \"{}\" is not supported", table.name))
+        .detail("By the key, copies know which of their rows are the same.")
+        .hint("DELETE the row, and INSERT another one."))
 }

@@ -4,13 +4,15 @@
 //! neither go nor move before this transaction ends, and what was found may be kept ([`Known`]). To *find* a row that is there already,
 //! the transaction's view is enough: whoever then locks the row learns whether the view is still true.
 
-use super::Txn;
-use atoll_model::{
-    Error, ErrorKind, Fragmentation, IndexId, Place, RelationId, Result, Table, Value, hash_values, text,
-};
+use super::branches::Branches;
+use super::catalog::CatalogView;
+use super::constraints::missing_parent;
+use crate::route;
+use crate::rows::Describe;
+use atoll_model::{Error, ErrorKind, Fragmentation, IndexId, Place, RelationId, Result, Table, Value, hash_values};
 use atoll_ports::site::LockMode;
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::fmt::Write as _;
 use std::sync::Arc;
 
 /// Parents' rows kept in mind at most; beyond, all are forgotten (their locks stay) and looked up anew.
@@ -51,28 +53,14 @@ impl Known {
     }
 }
 
-/// The columns of a row as `(a, b) = (1, x)`.
-pub(crate) trait Describe {
-    /// For DETAIL lines.
-    fn describe(&self, columns: &[atoll_model::ColumnId], values: &[Value]) -> String;
+/// Finds the fragment of a row.
+pub(super) struct Placement<'a> {
+    pub(super) parent_cache: &'a Mutex<Known>,
+    pub(super) catalog: CatalogView<'a>,
+    pub(super) branches: Branches<'a>,
 }
 
-impl Describe for Table {
-    fn describe(&self, columns: &[atoll_model::ColumnId], values: &[Value]) -> String {
-        let (mut names, mut shown) = (String::new(), String::new());
-        for (id, value) in columns.iter().zip(values) {
-            let Some(column) = self.columns.iter().find(|c| c.id == *id) else { continue };
-            let separator = if names.is_empty() { "" } else { ", " };
-            // Writing to a String cannot fail.
-            let _ = write!(names, "{separator}{}", column.name);
-            let value = if value.is_null() { "null".to_string() } else { text::to_text(&column.ty, value) };
-            let _ = write!(shown, "{separator}{value}");
-        }
-        format!("({names})=({shown})")
-    }
-}
-
-impl Txn {
+impl Placement<'_> {
     /// The fragment of a row that is there, or that would be written, as this transaction sees it; locks nothing.
     pub(super) async fn place_seen(&self, table: &Arc<Table>, row: &[Value]) -> Result<usize> {
         match table.place(row) {
@@ -80,12 +68,12 @@ impl Txn {
             Place::Nowhere => Err(no_fragment_for(table, row)),
             Place::WithParent => {
                 let (parent, value) = self.parent_of(table, row)?;
-                if let Some(at) = self.known.lock().get(parent.id, None, &[value]) {
+                if let Some(at) = self.parent_cache.lock().get(parent.id, None, &[value]) {
                     return Ok(at);
                 }
                 for at in 0..parent.fragments.len() {
-                    let replica = Self::first_replica(&parent, at)?;
-                    let branch = self.branch_at(replica.site).await?;
+                    let replica = route::first_replica(&parent, at)?;
+                    let branch = self.branches.branch_at(replica.site).await?;
                     if branch.get(&replica, std::slice::from_ref(value)).await?.is_some() {
                         return Ok(at);
                     }
@@ -116,6 +104,7 @@ impl Txn {
             return Err(Error::internal("only rows of derived tables lie with a parent"));
         };
         let parent = self
+            .catalog
             .definitions()
             .tables
             .get(parent)
@@ -136,25 +125,25 @@ impl Txn {
         values: &[&Value],
         fragments: impl Iterator<Item = usize>,
     ) -> Result<Option<usize>> {
-        if let Some(at) = self.known.lock().get(parent.id, index, values) {
+        if let Some(at) = self.parent_cache.lock().get(parent.id, index, values) {
             return Ok(Some(at));
         }
         let owned: Vec<Value> = values.iter().map(|v| (*v).clone()).collect();
         let mut found = None;
         for at in fragments {
-            let replica = Self::first_replica(parent, at)?;
-            let branch = self.branch_at(replica.site).await?;
+            let replica = route::first_replica(parent, at)?;
+            let branch = self.branches.branch_at(replica.site).await?;
             if branch.find_unique(&replica, index, &owned, LockMode::Shared).await?.is_some() {
                 found = Some(at);
                 break;
             }
         }
         // Its rows may have gone elsewhere since the statement began. The lock on the child's table, which the caller has, keeps them from now on.
-        if !self.sees_newest_catalog() {
-            self.check_current(parent)?;
+        if !self.catalog.sees_newest_catalog() {
+            self.catalog.check_current(parent)?;
         }
         if let Some(at) = found {
-            self.known.lock().put(parent.id, index, values, at);
+            self.parent_cache.lock().put(parent.id, index, values, at);
         }
         Ok(found)
     }
@@ -209,5 +198,5 @@ fn no_parent(table: &Table, row: &[Value], parent: &Table) -> Error {
     let key = table.foreign_keys.iter().find(|k| k.parent == parent.id && k.columns == [*column]);
     let name = key.map_or("", |k| k.name.as_str());
     let value: Vec<Value> = table.position(*column).map(|p| row[p].clone()).into_iter().collect();
-    super::foreign::missing_parent(table, name, &[*column], &value, parent)
+    missing_parent(table, name, &[*column], &value, parent)
 }

@@ -14,13 +14,13 @@ async fn definitions_and_rows_commit_together_and_survive() -> Result<()> {
     let txn = w.node.begin(short());
     txn.apply(CatalogCommand::CreateTable(Box::new(table("t", "id int key, n int serial")))).await?;
     let sequence = txn.catalog().sequence("t_n_seq").map(|s| s.id).unwrap_or(atoll_model::RelationId(0));
-    assert_eq!(w.node.next_values(sequence, 2).await?, 1);
+    assert_eq!(w.node.sequences().next_values(sequence, 2).await?, 1);
     insert(&*txn, "t", vec![vec![int(1), int(1)]]).await?;
     assert!(w.node.catalog().table("t").is_none(), "not visible before it is committed");
     txn.commit().await?;
-    assert_eq!(w.node.next_values(sequence, 1).await?, 3);
+    assert_eq!(w.node.sequences().next_values(sequence, 1).await?, 3);
     let before = w.rows("t").await?;
-    let hidden = w.node.row_ids(1);
+    let hidden = w.node.sequences().row_ids(1);
     drop(txn);
 
     let World { dir, store, node } = w;
@@ -30,8 +30,8 @@ async fn definitions_and_rows_commit_together_and_survive() -> Result<()> {
     let w = World { dir, store, node };
     assert_eq!(w.rows("t").await?, before);
     assert!(w.node.catalog().site("s3").is_some());
-    assert!(w.node.next_values(sequence, 1).await? > 3, "a value is never given twice");
-    assert!(w.node.row_ids(1) > hidden);
+    assert!(w.node.sequences().next_values(sequence, 1).await? > 3, "a value is never given twice");
+    assert!(w.node.sequences().row_ids(1) > hidden);
     Ok(())
 }
 
@@ -40,17 +40,17 @@ async fn an_orderly_stop_leaves_no_gap_in_sequences() -> Result<()> {
     let w = World::new().await?;
     w.ddl(CatalogCommand::CreateSequence(sequence("s"))).await?;
     let id = w.node.catalog().sequence("s").map(|s| s.id).unwrap_or(atoll_model::RelationId(0));
-    assert_eq!(w.node.sequence_position(id).await?, (1, false));
-    assert_eq!(w.node.next_values(id, 1).await?, 1);
-    w.node.set_sequence(id, 41, true).await?;
-    assert_eq!(w.node.next_values(id, 1).await?, 42);
+    assert_eq!(w.node.sequences().sequence_position(id).await?, (1, false));
+    assert_eq!(w.node.sequences().next_values(id, 1).await?, 1);
+    w.node.sequences().set_sequence(id, 41, true).await?;
+    assert_eq!(w.node.sequences().next_values(id, 1).await?, 42);
     w.node.close().await?;
     let World { dir, store, node } = w;
     drop((store, node));
     tokio::time::sleep(std::time::Duration::from_millis(700)).await;
     let (_store, node) = open(dir.path()).await?;
-    assert_eq!(node.sequence_position(id).await?, (42, true));
-    assert_eq!(node.next_values(id, 1).await?, 43);
+    assert_eq!(node.sequences().sequence_position(id).await?, (42, true));
+    assert_eq!(node.sequences().next_values(id, 1).await?, 43);
     Ok(())
 }
 
@@ -68,7 +68,7 @@ async fn truncated_rows_are_gone_and_purged() -> Result<()> {
     assert_eq!(rows(&*reader, "t").await?.len(), 50);
     drop(reader);
     w.insert("t", vec![vec![int(1)]]).await?;
-    let left = || old.fragments.iter().map(|f| w.node.statistics(&old, f.id).rows).sum::<u64>();
+    let left = || old.fragments.iter().map(|f| w.node.sites().statistics(&old, f.id).rows).sum::<u64>();
     for _ in 0..50 {
         if left() == 0 {
             break;

@@ -51,7 +51,8 @@ async fn moved(node: Arc<Node>, isolation: Isolation, moves: &[(i32, i32)]) -> a
 }
 
 fn assert_members_agree(run: &Run) -> TestResult {
-    let verified: Vec<Verified> = run.block_on(run.node.verify(Some(vec!["accounts".into()])).try_collect())?;
+    let verified: Vec<Verified> =
+        run.block_on(run.node.maintenance().verify(Some(vec!["accounts".into()])).try_collect())?;
     assert!(matches!(verified.as_slice(), [Verified::Table(_)]), "{verified:?}");
     Ok(())
 }
@@ -172,12 +173,12 @@ fn members_of_a_store_that_is_marked_stale_do_not_open_the_group() -> TestResult
     rig.run().mark_group_members_stale()?;
     rig.restart()?;
     let is_reported = || {
-        let groups = rig.run().block_on(rig.node().groups());
+        let groups = rig.run().block_on(rig.node().views().groups());
         groups.iter().filter_map(|group| group.problem.as_ref()).any(|why| why.matches("has lost data").count() == 3)
     };
     let deadline = Instant::now() + Duration::from_secs(30);
     while !is_reported() {
-        assert!(Instant::now() < deadline, "{:?}", rig.run().block_on(rig.node().groups()));
+        assert!(Instant::now() < deadline, "{:?}", rig.run().block_on(rig.node().views().groups()));
         std::thread::sleep(Duration::from_millis(20));
     }
     Ok(())
@@ -206,7 +207,7 @@ fn no_copy_comes_to_a_site_that_has_yet_to_give_up_the_same_fragment() -> TestRe
             to: site.into(),
             wait: true,
         };
-        TestResult::Ok(rig.run().block_on(rig.node().move_fragment(order))?)
+        TestResult::Ok(rig.run().block_on(rig.node().maintenance().move_fragment(order))?)
     };
     let in_time = |what: &dyn Fn() -> TestResult| {
         (0..200).any(|_| what().inspect_err(|_| std::thread::sleep(Duration::from_millis(50))).is_ok())

@@ -192,7 +192,7 @@ fn a_move_under_writers_loses_and_doubles_nothing(engines: [Engine; 2]) -> TestR
     let tasks = writers(rig.run(), &first, &stop);
     for to in ["pb", "home", "pa"] {
         let node = rig.node().clone();
-        rig.run().block_on(async move { node.move_fragment(order("t_a", to)).await })?;
+        rig.run().block_on(async move { node.maintenance().move_fragment(order("t_a", to)).await })?;
         assert_eq!(sites_of(rig.node()), [to]);
         std::thread::sleep(Duration::from_millis(100));
     }
@@ -202,7 +202,7 @@ fn a_move_under_writers_loses_and_doubles_nothing(engines: [Engine; 2]) -> TestR
     let node = rig.node().clone();
     let found = rig.run().block_on(async move { stored(&node, "t").await })?;
     assert_eq!(found, expected);
-    let ended = known(rig.node().moves());
+    let ended = known(rig.node().views().moves());
     assert_eq!(ended.iter().filter(|m| m.state == "done").count(), 3, "{ended:?}");
     // What the copies at the other sites held is gone.
     let deadline = Instant::now() + Duration::from_secs(20);
@@ -228,8 +228,10 @@ fn wait_until(what: &str, mut done: impl FnMut() -> bool) -> TestResult {
 /// Begins a move, some of whose rows are copied when this returns.
 fn begin_move(rig: &Rig) -> TestResult {
     let node = rig.node().clone();
-    rig.run().block_on(async move { node.move_fragment(MoveOrder { wait: false, ..order("t_a", "pb") }).await })?;
-    wait_until("some rows are copied", || known(rig.node().moves()).iter().any(|m| m.rows_written > 0))
+    rig.run().block_on(async move {
+        node.maintenance().move_fragment(MoveOrder { wait: false, ..order("t_a", "pb") }).await
+    })?;
+    wait_until("some rows are copied", || known(rig.node().views().moves()).iter().any(|m| m.rows_written > 0))
 }
 
 fn a_move_goes_on_after_a_crash(engines: [Engine; 2]) -> TestResult {
@@ -241,7 +243,7 @@ fn a_move_goes_on_after_a_crash(engines: [Engine; 2]) -> TestResult {
     let node = rig.node().clone();
     let found = rig.run().block_on(async move { stored(&node, "t").await })?;
     assert_eq!(found, first);
-    let again = known(rig.node().moves());
+    let again = known(rig.node().views().moves());
     assert!(again.iter().all(|m| m.state == "done"), "{again:?}");
     Ok(())
 }
@@ -255,7 +257,7 @@ fn a_site_that_is_down_holds_a_move_up(engines: [Engine; 2]) -> TestResult {
     let stop = Arc::<AtomicBool>::default();
     let tasks = writers(rig.run(), &first, &stop);
     wait_until("the copy is set aside", || {
-        known(rig.node().moves()).iter().any(|m| m.state == "waiting for the site")
+        known(rig.node().views().moves()).iter().any(|m| m.state == "waiting for the site")
     })?;
     std::thread::sleep(Duration::from_millis(300));
     assert_eq!(sites_of(rig.node()), ["pa"]);
@@ -356,12 +358,12 @@ fn kind<T>(result: atoll_model::Result<T>) -> Option<ErrorKind> {
 async fn embedded_sites_exchange_fragments() -> atoll_model::Result<()> {
     let world = embedded().await?;
     let before = world.rows("t").await?;
-    world.node.move_fragment(order("t_a", "s3")).await?;
+    world.node.maintenance().move_fragment(order("t_a", "s3")).await?;
     assert_eq!(sites_of(&world.node), ["s3"]);
     assert_eq!(world.rows("t").await?, before);
     // It is written there, and nowhere else.
     world.insert("t", vec![row(5000, 1, 5000)]).await?;
-    world.node.move_fragment(order("t_a", "s2")).await?;
+    world.node.maintenance().move_fragment(order("t_a", "s2")).await?;
     assert_eq!(world.rows("t").await?.len(), before.len() + 1);
     // Nonsense is refused.
     for (fragment, to, expected) in [
@@ -369,9 +371,13 @@ async fn embedded_sites_exchange_fragments() -> atoll_model::Result<()> {
         ("t_a", "nowhere", ErrorKind::UndefinedObject),
         ("t_z", "s1", ErrorKind::UndefinedTable),
     ] {
-        assert_eq!(kind(world.node.move_fragment(order(fragment, to)).await), Some(expected), "{fragment} to {to}");
+        assert_eq!(
+            kind(world.node.maintenance().move_fragment(order(fragment, to)).await),
+            Some(expected),
+            "{fragment} to {to}"
+        );
     }
-    assert_eq!(kind(world.node.cancel_move("t", "t_a").await), Some(ErrorKind::NotInPrerequisiteState));
+    assert_eq!(kind(world.node.maintenance().cancel_move("t", "t_a").await), Some(ErrorKind::NotInPrerequisiteState));
     Ok(())
 }
 
@@ -382,7 +388,7 @@ async fn a_move_is_cancelled_and_begun_again() -> atoll_model::Result<()> {
     let writer = world.node.begin(patient());
     let t = world.table("t");
     let node = world.node.clone();
-    let moving = tokio::spawn(async move { node.move_fragment(order("t_a", "s3")).await });
+    let moving = tokio::spawn(async move { node.maintenance().move_fragment(order("t_a", "s3")).await });
     while world.table("t").fragments[0].joining.is_empty() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -394,7 +400,7 @@ async fn a_move_is_cancelled_and_begun_again() -> atoll_model::Result<()> {
     let writer = world.node.begin(patient());
     world::insert(&*writer, "t", vec![row(9000, 1, 9000)]).await?;
     let canceller = world.node.clone();
-    let cancelling = tokio::spawn(async move { canceller.cancel_move("t", "t_a").await });
+    let cancelling = tokio::spawn(async move { canceller.maintenance().cancel_move("t", "t_a").await });
     tokio::time::sleep(Duration::from_millis(50)).await;
     writer.commit().await?;
     let (moved, cancelled) = (moving.await, cancelling.await);
@@ -406,7 +412,7 @@ async fn a_move_is_cancelled_and_begun_again() -> atoll_model::Result<()> {
     }
     assert!(world.table("t").fragments[0].joining.is_empty());
     let to = if sites_of(&world.node) == ["s3"] { "s1" } else { "s3" };
-    world.node.move_fragment(order("t_a", to)).await?;
+    world.node.maintenance().move_fragment(order("t_a", to)).await?;
     assert_eq!(sites_of(&world.node), [to]);
     assert_eq!(world.rows("t").await?.len(), 2001);
     Ok(())
@@ -419,7 +425,7 @@ async fn co_located_tables_move_together() -> atoll_model::Result<()> {
     world.insert("c", (0..300).map(|id| vec![int(id), int(id)]).collect()).await?;
     let before = world.rows("c").await?;
     let child = MoveOrder { table: "c".into(), fragment: "c_a".into(), from: None, to: "s3".into(), wait: true };
-    world.node.move_fragment(child).await?;
+    world.node.maintenance().move_fragment(child).await?;
     let catalog = world.node.catalog();
     for name in ["t", "c"] {
         let fragment = &world.table(name).fragments[0];
@@ -436,7 +442,7 @@ async fn co_located_tables_move_together() -> atoll_model::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn definitions_change_while_a_fragment_moves() -> atoll_model::Result<()> {
     let world = embedded().await?;
-    world.node.move_fragment(MoveOrder { wait: false, ..order("t_a", "s3") }).await?;
+    world.node.maintenance().move_fragment(MoveOrder { wait: false, ..order("t_a", "s3") }).await?;
     let add = atoll_model::NewColumn {
         name: "extra".into(),
         ty: atoll_model::SqlType::Int4,
@@ -459,10 +465,10 @@ async fn definitions_change_while_a_fragment_moves() -> atoll_model::Result<()> 
         }
         false
     };
-    assert!(is_served_at("s3").await, "{:?}", known(world.node.moves()));
+    assert!(is_served_at("s3").await, "{:?}", known(world.node.views().moves()));
     assert_eq!(world.rows("t").await?.len(), 2000);
     // Emptied in the middle, it is moved on as it is then.
-    world.node.move_fragment(MoveOrder { wait: false, ..order("t_a", "s1") }).await?;
+    world.node.maintenance().move_fragment(MoveOrder { wait: false, ..order("t_a", "s1") }).await?;
     let truncate = CatalogCommand::Truncate { tables: vec!["t".into()], restart_identity: false };
     let mut emptied = world.ddl(truncate.clone()).await;
     for _ in 0..20 {
@@ -473,7 +479,7 @@ async fn definitions_change_while_a_fragment_moves() -> atoll_model::Result<()> 
     }
     emptied?;
     // The switch changes the definition: a statement that meets it gets 40001.
-    assert!(is_served_at("s1").await, "{:?}", known(world.node.moves()));
+    assert!(is_served_at("s1").await, "{:?}", known(world.node.views().moves()));
     assert!(world.rows("t").await?.is_empty());
     world.insert("t", vec![]).await?;
     Ok(())
@@ -490,7 +496,7 @@ async fn who_locks_a_row_holds_the_switch_up() -> atoll_model::Result<()> {
     let fragment = FragmentRef { table: world.table("t"), at: 0 };
     let holder = loop {
         let holder = world.node.begin(patient());
-        world.node.move_fragment(MoveOrder { wait: false, ..order("t_b", "s3") }).await?;
+        world.node.maintenance().move_fragment(MoveOrder { wait: false, ..order("t_b", "s3") }).await?;
         // The catalog has changed since the holder began, but not this fragment.
         holder.lock(&fragment, &[vec![int(5)]], LockMode::Exclusive, LockWait::Wait).await?;
         if moved("t_b").as_deref() == Some("s2") {
@@ -498,7 +504,7 @@ async fn who_locks_a_row_holds_the_switch_up() -> atoll_model::Result<()> {
         }
         // The move was quicker than the lock.
         holder.rollback();
-        world.node.move_fragment(order("t_b", "s2")).await?;
+        world.node.maintenance().move_fragment(order("t_b", "s2")).await?;
     };
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert_eq!(moved("t_b").as_deref(), Some("s2"));
@@ -509,7 +515,7 @@ async fn who_locks_a_row_holds_the_switch_up() -> atoll_model::Result<()> {
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    panic!("{:?}", known(world.node.moves()));
+    panic!("{:?}", known(world.node.views().moves()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -517,7 +523,7 @@ async fn a_serving_copy_is_what_is_read() -> atoll_model::Result<()> {
     let world = embedded().await?;
     let reader = world.node.begin(short());
     let old = world.table("t");
-    world.node.move_fragment(order("t_a", "s3")).await?;
+    world.node.maintenance().move_fragment(order("t_a", "s3")).await?;
     world.insert("t", vec![row(7000, 1, 7000)]).await?;
     // It has the catalog from before the move, and would take its snapshot after it.
     let fragment = FragmentRef { table: old, at: 0 };

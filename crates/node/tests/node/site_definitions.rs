@@ -242,9 +242,9 @@ fn tables_of_a_site_are_described() -> TestResult {
     let site = node.catalog().site("pa").map(|s| s.id).ok_or("no site")?;
     let (tables, missing, own) = rig.run().block_on(async {
         (
-            node.site_tables(site, "shop").await,
-            node.site_tables(site, "none").await,
-            node.site_tables(site, "atoll").await,
+            node.sites().site_tables(site, "shop").await,
+            node.sites().site_tables(site, "none").await,
+            node.sites().site_tables(site, "atoll").await,
         )
     });
     for refused in [missing, own] {
@@ -280,9 +280,9 @@ fn tables_of_mariadb_are_described() -> TestResult {
     let site = node.catalog().site("pa").map(|s| s.id).ok_or("no site")?;
     let (tables, missing, own) = rig.run().block_on(async {
         (
-            node.site_tables(site, "shop").await,
-            node.site_tables(site, "none").await,
-            node.site_tables(site, "mysql").await,
+            node.sites().site_tables(site, "shop").await,
+            node.sites().site_tables(site, "none").await,
+            node.sites().site_tables(site, "mysql").await,
         )
     });
     for refused in [missing, own] {

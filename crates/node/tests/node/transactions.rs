@@ -35,13 +35,13 @@ fn eventually(what: impl Fn() -> bool) -> TestResult {
 fn the_log_tells_how_transactions_have_ended() -> TestResult {
     let mut rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
     rig.accounts()?;
-    let before = known(rig.node().transactions_log()).len();
+    let before = known(rig.node().views().transactions_log()).len();
     move_one(&rig, 0, 1)?;
     move_one(&rig, 1, 2)?;
     // At one site only: nothing is decided by a coordinator.
     move_one(&rig, 1, 1)?;
-    eventually(|| known(rig.node().transactions_log()).len() == before + 2)?;
-    let log = known(rig.node().transactions_log());
+    eventually(|| known(rig.node().views().transactions_log()).len() == before + 2)?;
+    let log = known(rig.node().views().transactions_log());
     assert_eq!(log[0].participants, ["pa", "pb"]);
     assert_eq!(log[1].participants, ["embedded", "pa"]);
     assert!(log.iter().all(|t| t.committed && t.reason.is_none() && t.began.is_some_and(|began| began <= t.ended)));
@@ -53,7 +53,8 @@ fn the_log_tells_how_transactions_have_ended() -> TestResult {
     rig.balances()?;
     // The crash came before anything was prepared, so there was nothing to end.
     std::thread::sleep(Duration::from_millis(500));
-    let names = |rig: &Rig| known(rig.node().transactions_log()).into_iter().map(|t| t.name).collect::<Vec<_>>();
+    let names =
+        |rig: &Rig| known(rig.node().views().transactions_log()).into_iter().map(|t| t.name).collect::<Vec<_>>();
     let before = names(&rig);
     rig.restart()?;
     assert_eq!(names(&rig), before);
@@ -74,26 +75,26 @@ fn a_commit_is_seen_while_it_is_under_way() -> TestResult {
     });
     run.block_on(run.cut.reached());
     let node = rig.node();
-    let shown: Vec<_> = known(node.transactions()).into_iter().filter(|t| t.name.is_some()).collect();
+    let shown: Vec<_> = known(node.views().transactions()).into_iter().filter(|t| t.name.is_some()).collect();
     assert_eq!(shown.len(), 1, "{shown:?}");
     assert_eq!(
         (shown[0].state, shown[0].participants.clone()),
         (TransactionState::Committed, vec!["pa".into(), "pb".into()])
     );
     assert!(shown[0].id.is_some() && shown[0].began.is_some());
-    let in_doubt = run.block_on(node.in_doubt());
+    let in_doubt = run.block_on(node.views().in_doubt());
     assert_eq!(
         in_doubt.iter().map(|b| (b.site.as_str(), b.owner, b.decision)).collect::<Vec<_>>(),
         [("pa", Some("this run"), Some("open")), ("pb", Some("this run"), Some("open")),]
     );
     assert!(in_doubt.iter().all(|b| b.branch.as_ref().is_some_and(|b| b.since.is_some())));
     let name = shown[0].name.clone().unwrap_or_default();
-    let refused = run.block_on(node.resolve(&name, true)).err().map(|e| e.kind());
+    let refused = run.block_on(node.maintenance().resolve(&name, true)).err().map(|e| e.kind());
     assert_eq!(refused, Some(ErrorKind::NotInPrerequisiteState));
     run.cut.go_on();
     run.block_on(committing)??;
-    eventually(|| known(node.transactions()).is_empty())?;
-    assert!(run.block_on(node.in_doubt()).is_empty());
+    eventually(|| known(node.views().transactions()).is_empty())?;
+    assert!(run.block_on(node.views().in_doubt()).is_empty());
     assert_eq!(rig.balances()?, [EACH, EACH - 1, EACH + 1]);
     Ok(())
 }
@@ -103,9 +104,9 @@ fn what_nobody_decides_is_resolved_by_hand() -> TestResult {
     let mut rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
     rig.accounts()?;
     let node = rig.node().clone();
-    eventually(|| !known(node.transactions_log()).is_empty())?;
+    eventually(|| !known(node.views().transactions_log()).is_empty())?;
     // `atoll_<cluster>_…`
-    let name = known(node.transactions_log())[0].name.clone();
+    let name = known(node.views().transactions_log())[0].name.clone();
     let cluster = name.split('_').nth(1).ok_or("no cluster")?.to_owned();
     let site = node.catalog().site("pa").map(|s| s.id.0).ok_or("no site")?;
     at_site(&rig, 0, "CREATE TABLE marks (name text)")?;
@@ -120,7 +121,7 @@ fn what_nobody_decides_is_resolved_by_hand() -> TestResult {
     prepare("00000000000000ff_1-1_5", "other cluster")?;
     at_site(&rig, 0, "BEGIN; INSERT INTO marks VALUES ('no name'); PREPARE TRANSACTION 'atoll_what'")?;
     let run = rig.run();
-    let shown = run.block_on(node.in_doubt());
+    let shown = run.block_on(node.views().in_doubt());
     let mut shown: Vec<_> = shown.iter().map(|b| (b.site.as_str(), b.owner, b.decision)).collect();
     shown.sort_unstable();
     assert_eq!(
@@ -132,7 +133,8 @@ fn what_nobody_decides_is_resolved_by_hand() -> TestResult {
             ("pa", Some("unknown"), None),
         ]
     );
-    let resolve = |name: &str, commit| run.block_on(node.resolve(name, commit)).map_err(|e: Error| e.kind());
+    let resolve =
+        |name: &str, commit| run.block_on(node.maintenance().resolve(name, commit)).map_err(|e: Error| e.kind());
     assert_eq!(resolve("atoll_what", true), Err(ErrorKind::InvalidParameterValue));
     assert_eq!(resolve(&format!("atoll_{cluster}_7-1_6"), true), Err(ErrorKind::UndefinedObject));
     assert_eq!(resolve(&format!("atoll_{earlier}"), true), Err(ErrorKind::NotInPrerequisiteState));
@@ -142,19 +144,19 @@ fn what_nobody_decides_is_resolved_by_hand() -> TestResult {
     assert_eq!(resolve("atoll_00000000000000ff_1-1_5", false), Ok(1));
     let marks = "SELECT count(*) FROM marks WHERE name = 'other node'";
     assert_eq!(rig.control.block_on(rig.databases[0].number(marks))?, 1);
-    assert_eq!(known(node.transactions_log())[0].reason.as_deref(), Some("resolved by hand"));
+    assert_eq!(known(node.views().transactions_log())[0].reason.as_deref(), Some("resolved by hand"));
     at_site(&rig, 0, "ROLLBACK PREPARED 'atoll_what'")?;
 
     // A site that cannot be asked is told, and nothing is resolved without it.
     drop(node);
     rig.crash(1);
     let node = rig.node();
-    let shown = rig.run().block_on(node.in_doubt());
+    let shown = rig.run().block_on(node.views().in_doubt());
     assert!(
         shown.len() == 1 && shown[0].site == "pb" && shown[0].problem.is_some() && shown[0].branch.is_none(),
         "{shown:?}"
     );
-    let refused = rig.run().block_on(node.resolve(&format!("atoll_{earlier}"), false));
+    let refused = rig.run().block_on(node.maintenance().resolve(&format!("atoll_{earlier}"), false));
     assert_eq!(refused.err().map(|e| e.kind()), Some(ErrorKind::SiteUnavailable));
     Ok(())
 }
@@ -200,7 +202,7 @@ fn a_server_without_prepared_transactions() -> TestResult {
     let rows = rig.run().block_on(async { world::rows(&*node.begin(short()), "kept").await })?;
     assert_eq!(rows.len(), 5, "{rows:?}");
     eventually(|| {
-        let log = known(node.transactions_log());
+        let log = known(node.views().transactions_log());
         log[0].participants == ["embedded", "pa"]
             && !log[0].committed
             && log[0].reason.as_deref() == Some("55000: site \"pa\" takes no prepared transactions")

@@ -28,7 +28,7 @@ over_engines!(
 /// What is found, and the tables that were looked at.
 fn verify(rig: &Rig, tables: Option<&[&str]>) -> TestResult<(Vec<Finding>, Vec<Summary>)> {
     let tables = tables.map(|tables| tables.iter().map(|t| (*t).to_owned()).collect());
-    let all: Vec<Verified> = rig.run().block_on(rig.node().verify(tables).try_collect())?;
+    let all: Vec<Verified> = rig.run().block_on(rig.node().maintenance().verify(tables).try_collect())?;
     let (mut findings, mut summaries) = (vec![], vec![]);
     for verified in all {
         match verified {
@@ -173,7 +173,7 @@ fn changed_rows_are_named(engines: [Engine; 2]) -> TestResult {
     assert_eq!(shown(&verify(&rig, None)?.0), ["pb extra (id)=(-1) 1"]);
     behind(&rig, 1, "c", 0, "DELETE FROM @f WHERE @id = -1")?;
     assert_eq!(verify(&rig, None)?.0, vec![]);
-    let unknown = rig.run().block_on(rig.node().verify(Some(vec!["x".into()])).try_collect::<Vec<_>>());
+    let unknown = rig.run().block_on(rig.node().maintenance().verify(Some(vec!["x".into()])).try_collect::<Vec<_>>());
     assert_eq!(unknown.err().map(|e| e.kind()), Some(ErrorKind::UndefinedTable));
     Ok(())
 }
@@ -406,7 +406,7 @@ fn definitions_stay_meanwhile() -> TestResult {
     let node = rig.node().clone();
     let looking = rig.run().spawn(async move {
         for _ in 0..20 {
-            let all: Vec<Verified> = node.verify(None).try_collect().await?;
+            let all: Vec<Verified> = node.maintenance().verify(None).try_collect().await?;
             if all.iter().any(|v| matches!(v, Verified::Finding(_))) {
                 return Ok(Some(all));
             }

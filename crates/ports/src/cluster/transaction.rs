@@ -9,7 +9,7 @@ use crate::query::{SiteExpr, SiteQuery};
 use crate::session::BatchStream;
 use crate::site::{BranchOptions, LockMode, LockWait, LockedRow, RowChange, ScanRequest};
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, CatalogCommand, Error, IndexId, Result, Row, SiteId, Table, Timestamp, Value};
+use atoll_model::{Catalog, CatalogCommand, IndexId, Result, Row, SiteId, Table, Timestamp, Value};
 use std::sync::Arc;
 
 /// What a transaction wants with a whole table.
@@ -59,10 +59,10 @@ pub trait Transaction: Send + Sync {
     async fn begin_statement(&self) -> Result<()>;
 
     /// The next statement is the only one, and changes and locks nothing.
-    fn reads_once(&self) {}
+    fn reads_once(&self);
 
     /// It is one of this session's, and writes to leaderless tables under this request id from now on.
-    fn belongs_to(&self, _session: &Arc<SessionClock>, _request: Option<&str>) {}
+    fn belongs_to(&self, session: &Arc<SessionClock>, request: Option<&str>);
 
     /// Applies DDL within the transaction. Takes the cluster's DDL lock and the exclusive locks of the tables concerned, which are
     /// held to the end. Builds the entries of new indexes. Visible to others at commit, atomically with the data.
@@ -96,9 +96,7 @@ pub trait Transaction: Send + Sync {
     ///
     /// # Errors
     /// As above.
-    async fn get_alone(&self, fragment: &FragmentRef, key: &[Value], _wanted: &[usize]) -> Result<Option<Row>> {
-        self.get(fragment, key).await
-    }
+    async fn get_alone(&self, fragment: &FragmentRef, key: &[Value], wanted: &[usize]) -> Result<Option<Row>>;
 
     /// Scans one fragment; the copy is chosen by the table's `read_balance`. Also tells the site it chose.
     ///
@@ -116,27 +114,20 @@ pub trait Transaction: Send + Sync {
     fn site_for_read(&self, fragment: &FragmentRef) -> SiteId;
 
     /// Takes the list of the copies that the statement has used, ascending.
-    fn take_uses(&self) -> Vec<Use> {
-        vec![]
-    }
+    fn take_uses(&self) -> Vec<Use>;
 
     /// Has the fragments noted that the statement reads from now on.
-    fn note_reads(&self) {}
+    fn note_reads(&self);
 
     /// Those that were noted, each once.
-    fn noted_reads(&self) -> Vec<FragmentRef> {
-        vec![]
-    }
+    fn noted_reads(&self) -> Vec<FragmentRef>;
 
     /// The versions of fragments that the statement sees, if it belongs to a transaction in `ReadCommitted` that has written nothing and has
     /// [its reads noted](Transaction::note_reads): a fragment of the same version has the same rows. `None`: one is not known, as where somebody is changing it, or may be.
     ///
     /// # Errors
     /// Those of the sites.
-    async fn versions(&self, fragments: &[FragmentRef]) -> Result<Option<Vec<Version>>> {
-        let _ = fragments;
-        Ok(None)
-    }
+    async fn versions(&self, fragments: &[FragmentRef]) -> Result<Option<Vec<Version>>>;
 
     /// Locks rows of a fragment by key, at all its copies.
     ///
@@ -176,10 +167,8 @@ pub trait Transaction: Send + Sync {
     async fn write(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()>;
 
     /// The site that was down when a call failed, if its copies are being set aside for that: the transaction succeeds if it is run again
-    /// after [`Cluster::set_aside`](super::Cluster::set_aside).
-    fn lost_copy(&self) -> Option<SiteId> {
-        None
-    }
+    /// after [`Maintenance::set_aside`](super::Maintenance::set_aside).
+    fn lost_copy(&self) -> Option<SiteId>;
 
     /// Changes the row of a fragment with this key at its site, in one request: columns, by their positions, get the values of expressions over
     /// the row as it is. Whether there is such a row; `None`, and nothing is done: lock it, and [`Transaction::write`].
@@ -191,19 +180,13 @@ pub trait Transaction: Send + Sync {
         fragment: &FragmentRef,
         key: &[Value],
         set: &[(usize, SiteExpr)],
-    ) -> Result<Option<bool>> {
-        let _ = (fragment, key, set);
-        Ok(None)
-    }
+    ) -> Result<Option<bool>>;
 
     /// Has constraints that can be deferred (`None`: all) checked when the transaction ends, or from now on with each write, and now for what was written.
     ///
     /// # Errors
     /// `UndefinedObject`; `WrongObjectType`: one cannot be deferred; `ForeignKeyViolation`.
-    async fn set_constraints(&self, names: Option<&[String]>, deferred: bool) -> Result<()> {
-        let _ = (names, deferred);
-        Err(Error::unsupported("SET CONSTRAINTS is not supported"))
-    }
+    async fn set_constraints(&self, names: Option<&[String]>, deferred: bool) -> Result<()>;
 
     /// Marks a place to return to.
     fn savepoint(&self) -> u64;
@@ -215,14 +198,10 @@ pub trait Transaction: Send + Sync {
     fn has_writes(&self) -> bool;
 
     /// Whether events were written that consumers wait for.
-    fn has_events(&self) -> bool {
-        false
-    }
+    fn has_events(&self) -> bool;
 
     /// Takes what was written to a topic at a broker, which is no [write](Transaction::has_writes): whoever commits has to send it first.
-    fn take_outgoing(&self) -> Option<(Arc<Table>, Vec<Row>)> {
-        None
-    }
+    fn take_outgoing(&self) -> Option<(Arc<Table>, Vec<Row>)>;
 
     /// Commits.
     ///

@@ -15,13 +15,13 @@ pub(crate) async fn fill(cx: &StatementContext, table: &Table, rows: &mut [Row],
     for &at in missing {
         let column = &table.columns[at];
         if column.hidden {
-            let first = cx.cluster.row_ids(rows.len() as u32);
+            let first = cx.cluster.sequences().row_ids(rows.len() as u32);
             for (row, id) in rows.iter_mut().zip(first..) {
                 row[at] = Value::Int8(id);
             }
         } else if let Some(Generated::ByDefault(sequence) | Generated::Always(sequence)) = column.generated {
             let increment = cx.txn.catalog().sequences.get(&sequence).map_or(1, |s| s.increment);
-            let mut next = cx.cluster.next_values(sequence, rows.len() as u32).await?;
+            let mut next = cx.cluster.sequences().next_values(sequence, rows.len() as u32).await?;
             for row in rows.iter_mut() {
                 row[at] = assign(Value::Int8(next), &SqlType::Int8, column, cx.zone())?;
                 cx.note_sequence(sequence, next);

@@ -173,12 +173,12 @@ impl Source<Event> for Waiting {
 /// How many events are taken at once.
 fn most(engine: &Shared, catalog: &Catalog, consumer: &Consumer) -> usize {
     let Some(topic) = catalog.tables.get(&consumer.topic) else { return MOST };
-    let bytes: u64 = topic.fragments.iter().map(|f| engine.cluster.statistics(topic, f.id).bytes).sum();
+    let bytes: u64 = topic.fragments.iter().map(|f| engine.cluster.sites().statistics(topic, f.id).bytes).sum();
     let each = (bytes / rows(engine, topic).max(1)).max(1);
     usize::try_from(MOST_BYTES / each).unwrap_or(MOST).clamp(1, MOST)
 }
 
 /// About how many rows a table has.
 fn rows(engine: &Shared, table: &Table) -> u64 {
-    table.fragments.iter().map(|fragment| engine.cluster.statistics(table, fragment.id).rows).sum()
+    table.fragments.iter().map(|fragment| engine.cluster.sites().statistics(table, fragment.id).rows).sum()
 }

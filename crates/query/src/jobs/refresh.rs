@@ -89,7 +89,7 @@ fn read(engine: &Arc<Shared>, catalog: &Arc<Catalog>, id: RelationId) -> Option<
             if !fragment.replicas.iter().all(is_here) {
                 return None;
             }
-            read.versions.push((fragment.id, engine.cluster.statistics(table, fragment.id).modifications));
+            read.versions.push((fragment.id, engine.cluster.sites().statistics(table, fragment.id).modifications));
         }
     }
     Some(read)

@@ -54,7 +54,7 @@ impl Search {
         let table = catalog.tables.get(&self.table).filter(|table| !table.name.starts_with(SYSTEM_SCHEMA))?;
         let mut orders = table.indexes.iter().map(|index| &index.columns).chain([&table.key]);
         let has_one = orders.any(|order| order.first().is_some_and(|first| self.columns.contains(first)));
-        let all: u64 = table.fragments.iter().map(|fragment| cluster.statistics(table, fragment.id).rows).sum();
+        let all: u64 = table.fragments.iter().map(|fragment| cluster.sites().statistics(table, fragment.id).rows).sum();
         // A list has told the fragments apart by it already.
         let tells = |id: &&ColumnId| table.fragmentation != atoll_model::Fragmentation::List(**id);
         let positions = self.columns.iter().filter(tells).filter_map(|id| table.position(*id));

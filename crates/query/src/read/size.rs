@@ -45,7 +45,7 @@ fn rows(scan: &TableScan) -> Option<u64> {
     }
     let Some(table) = table_of(scan) else { return rows_asked(scan) };
     let bound = table.bound.as_ref()?;
-    let of = |at: &usize| bound.cluster.statistics(&table.table, table.table.fragments[*at].id).rows;
+    let of = |at: &usize| bound.cluster.sites().statistics(&table.table, table.table.fragments[*at].id).rows;
     Some(rows_found(&table.table, scan, bound.fragments.iter().map(of).sum()))
 }
 

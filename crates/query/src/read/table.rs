@@ -125,7 +125,7 @@ impl TableProvider for AtollTable {
             None => (self.visible.to_vec(), self.schema.clone()),
         };
         let statistics: Vec<_> =
-            fragments.iter().map(|at| cluster.statistics(&self.table, self.table.fragments[*at].id)).collect();
+            fragments.iter().map(|at| cluster.sites().statistics(&self.table, self.table.fragments[*at].id)).collect();
         let rows = statistics.iter().map(|s| s.rows).max().unwrap_or(0);
         let domains = predicate::domains(&self.table, filters);
         let access = Access::choose(&self.table, &domains, rows);
@@ -173,6 +173,6 @@ impl AtollTable {
             .filter(|beside| parent.fragments.iter().any(|f| f.id == *beside))
             .collect();
         let of_parent = parent.fragments.iter().map(|f| f.id).filter(|id| beside.is_empty() || beside.contains(id));
-        Some(of_parent.map(|id| cluster.statistics(parent, id).rows).sum())
+        Some(of_parent.map(|id| cluster.sites().statistics(parent, id).rows).sum())
     }
 }

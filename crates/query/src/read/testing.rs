@@ -2,17 +2,25 @@
 
 use crate::rows;
 use atoll_macros::dyn_async;
+use atoll_model::leaderless::Clock;
 use atoll_model::{
     Catalog, CatalogCommand, Column, ColumnId, Error, ForeignKey, Fragment, FragmentBounds, FragmentId, Fragmentation,
     Index, IndexId, NamedObject, Place, ReadBalance, ReferentialAction, RelationId, Replication, Result, Row, Site,
     SiteEngine, SiteId, SqlType, Table, Timestamp, Value,
 };
-use atoll_ports::cluster::{Cluster, FragmentRef, TableLock, Transaction, TransactionInfo};
+use atoll_ports::cluster::{
+    AdvisoryLocks, ClusterViews, DataDirectory, Maintenance, NodeInfo, SequenceAllocator, SiteInfo, Use, Version,
+};
+use atoll_ports::cluster::{Cluster, FragmentRef, TableLock, Transaction};
+use atoll_ports::leaderless::SessionClock;
+use atoll_ports::query::SiteExpr;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
+use atoll_ports::site::SiteTable;
 use atoll_ports::site::{
     BranchOptions, FragmentStatistics, KeyRange, LockMode, LockWait, LockedRow, RowChange, ScanRequest,
 };
+use atoll_ports::splits::Splitter;
 use futures::StreamExt;
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -196,7 +204,6 @@ fn in_range(key: &[Value], range: &KeyRange) -> bool {
     lower && upper
 }
 
-#[dyn_async]
 impl Cluster for Memory {
     fn catalog(&self) -> Arc<Catalog> {
         self.catalog.clone().unwrap()
@@ -204,20 +211,48 @@ impl Cluster for Memory {
     fn begin(&self, _: BranchOptions) -> Arc<dyn Transaction> {
         Arc::new(Reader { catalog: self.catalog(), rows: self.rows.clone() })
     }
-    async fn next_values(&self, _: RelationId, _: u32) -> Result<i64> {
-        Err(Error::unsupported("sequences"))
+    fn leads(&self) -> bool {
+        true
     }
-    async fn set_sequence(&self, _: RelationId, _: i64, _: bool) -> Result<()> {
-        Err(Error::unsupported("sequences"))
-    }
-    async fn sequence_position(&self, _: RelationId) -> Result<(i64, bool)> {
-        Err(Error::unsupported("sequences"))
-    }
-    fn row_ids(&self, _: u32) -> i64 {
+    fn term(&self) -> u64 {
         0
     }
+    fn nodes(&self) -> Vec<NodeInfo> {
+        vec![]
+    }
+    fn data_directory(&self) -> Option<DataDirectory> {
+        None
+    }
+    fn is_everywhere(&self, _: FragmentId, _: &Clock) -> bool {
+        true
+    }
+    fn sites(&self) -> Arc<dyn SiteInfo> {
+        Arc::new(RowCounts(self.rows.iter().map(|(id, rows)| (*id, rows.len() as u64)).collect()))
+    }
+    fn sequences(&self) -> Arc<dyn SequenceAllocator> {
+        panic!("not used by read tests")
+    }
+    fn advisory_locks(&self) -> Arc<dyn AdvisoryLocks> {
+        panic!("not used by read tests")
+    }
+    fn maintenance(&self) -> Arc<dyn Maintenance> {
+        panic!("not used by read tests")
+    }
+    fn views(&self) -> Arc<dyn ClusterViews> {
+        panic!("not used by read tests")
+    }
+    fn splitter(&self) -> Arc<dyn Splitter> {
+        panic!("not used by read tests")
+    }
+}
+
+/// The number of rows in each fragment.
+struct RowCounts(HashMap<FragmentId, u64>);
+
+#[dyn_async]
+impl SiteInfo for RowCounts {
     fn statistics(&self, _: &Table, fragment: FragmentId) -> FragmentStatistics {
-        let rows = self.rows[&fragment].len() as u64;
+        let rows = self.0[&fragment];
         FragmentStatistics { rows, bytes: rows * 32, modifications: 1 }
     }
     fn answers_queries(&self, _: SiteId) -> bool {
@@ -226,8 +261,11 @@ impl Cluster for Memory {
     fn statement(&self, _: SiteId, _: &SiteQuery) -> Result<String> {
         Err(Error::unsupported("queries"))
     }
-    async fn transactions(&self) -> Vec<TransactionInfo> {
-        vec![]
+    fn is_down(&self, _: SiteId) -> bool {
+        false
+    }
+    async fn site_tables(&self, _: SiteId, _: &str) -> Result<Vec<SiteTable>> {
+        Ok(vec![])
     }
 }
 
@@ -314,6 +352,36 @@ impl Transaction for Reader {
     }
     async fn write(&self, _: &Arc<Table>, _: Vec<RowChange>) -> Result<()> {
         Err(Error::unsupported("writes"))
+    }
+    fn reads_once(&self) {}
+    fn belongs_to(&self, _: &Arc<SessionClock>, _: Option<&str>) {}
+    fn take_uses(&self) -> Vec<Use> {
+        vec![]
+    }
+    fn note_reads(&self) {}
+    fn noted_reads(&self) -> Vec<FragmentRef> {
+        vec![]
+    }
+    async fn versions(&self, _: &[FragmentRef]) -> Result<Option<Vec<Version>>> {
+        Ok(None)
+    }
+    fn lost_copy(&self) -> Option<SiteId> {
+        None
+    }
+    async fn update_row(&self, _: &FragmentRef, _: &[Value], _: &[(usize, SiteExpr)]) -> Result<Option<bool>> {
+        Err(Error::unsupported("writes"))
+    }
+    async fn set_constraints(&self, _: Option<&[String]>, _: bool) -> Result<()> {
+        Err(Error::unsupported("writes"))
+    }
+    fn has_events(&self) -> bool {
+        false
+    }
+    fn take_outgoing(&self) -> Option<(Arc<Table>, Vec<Row>)> {
+        None
+    }
+    async fn get_alone(&self, fragment: &FragmentRef, key: &[Value], _: &[usize]) -> Result<Option<Row>> {
+        self.get(fragment, key).await
     }
     fn savepoint(&self) -> u64 {
         0

@@ -210,12 +210,12 @@ impl SessionAccess for Access {
     }
 
     fn fragment_bytes(&self, table: &Table, fragment: FragmentId) -> u64 {
-        self.cluster.statistics(table, fragment).bytes
+        self.cluster.sites().statistics(table, fragment).bytes
     }
 
     fn next_value(&self, sequence: &Sequence) -> Result<i64> {
         self.may_use(sequence, Privileges::USAGE.and(Privileges::UPDATE))?;
-        let value = wait(self.cluster.next_values(sequence.id, 1))?;
+        let value = wait(self.cluster.sequences().next_values(sequence.id, 1))?;
         let mut last = self.sequences.lock();
         last.by_sequence.insert(sequence.id, value);
         last.last = Some(value);
@@ -241,7 +241,7 @@ impl SessionAccess for Access {
 
     fn set_value(&self, sequence: &Sequence, value: i64, called: bool) -> Result<()> {
         self.may_use(sequence, Privileges::UPDATE)?;
-        wait(self.cluster.set_sequence(sequence.id, value, called))?;
+        wait(self.cluster.sequences().set_sequence(sequence.id, value, called))?;
         if called {
             self.sequences.lock().by_sequence.insert(sequence.id, value);
         }
@@ -250,7 +250,7 @@ impl SessionAccess for Access {
 
     fn resolve_transaction(&self, name: &str, commit: bool) -> Result<u64> {
         privileges::administrator(self.footing().in_force(), &self.who.current_user, "resolve transactions")?;
-        wait(self.cluster.resolve(name, commit))
+        wait(self.cluster.maintenance().resolve(name, commit))
     }
 
     fn advisory(&self, call: AdvisoryCall) -> BoxFuture<'_, Result<bool>> {

@@ -65,7 +65,7 @@ impl Advisory {
             if held.term == term { vec![] } else { held.locks.iter().map(|used| used.lock).collect() }
         };
         for lock in again {
-            if !self.cluster.take_advisory(lock).await? {
+            if !self.cluster.advisory_locks().take_advisory(lock).await? {
                 self.end(|_| true).await;
                 return Err(Error::new(ErrorKind::CoordinatorChanged, "the session has lost its advisory locks")
                     .detail("Another node coordinates now, and another session has taken one of them meanwhile.")
@@ -95,7 +95,7 @@ impl Advisory {
                     (!held.locks.iter().any(|used| used.lock == lock)).then_some(lock)
                 };
                 if let Some(lock) = last {
-                    self.cluster.give_advisory(vec![lock]).await;
+                    self.cluster.advisory_locks().give_advisory(vec![lock]).await;
                 }
                 Ok(true)
             }
@@ -126,7 +126,7 @@ impl Advisory {
         // Whatever ends the waiting, a lock that was asked for is not left behind.
         let asked = Asked { cluster: &*self.cluster, lock: Some(lock) };
         let (began, mut pause) = (Instant::now(), FIRST_PAUSE);
-        while !self.cluster.take_advisory(lock).await? {
+        while !self.cluster.advisory_locks().take_advisory(lock).await? {
             let Some(patience) = wait else { return Ok(false) };
             if !patience.is_zero() && began.elapsed() >= patience {
                 return Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout"));
@@ -170,7 +170,7 @@ impl Advisory {
         let is_kept = |lock: &AdvisoryLock| kept.iter().any(|used| used.lock == *lock);
         let given: Vec<AdvisoryLock> = ended.into_iter().map(|used| used.lock).filter(|lock| !is_kept(lock)).collect();
         held.locks = kept;
-        (!given.is_empty()).then(|| self.cluster.give_advisory(given))
+        (!given.is_empty()).then(|| self.cluster.advisory_locks().give_advisory(given))
     }
 }
 
@@ -195,7 +195,7 @@ impl Asked<'_> {
 impl Drop for Asked<'_> {
     fn drop(&mut self) {
         if let Some(lock) = self.lock {
-            drop(self.cluster.give_advisory(vec![lock]));
+            drop(self.cluster.advisory_locks().give_advisory(vec![lock]));
         }
     }
 }

@@ -25,9 +25,9 @@ impl SqlSession {
         match statement {
             Statement::MoveFragment { from, to, wait, .. } => {
                 let (from, to, wait) = (from.clone(), to.clone(), *wait);
-                cluster.move_fragment(MoveOrder { table, fragment, from, to, wait }).await?;
+                cluster.maintenance().move_fragment(MoveOrder { table, fragment, from, to, wait }).await?;
             }
-            _ => cluster.cancel_move(&table, &fragment).await?,
+            _ => cluster.maintenance().cancel_move(&table, &fragment).await?,
         }
         Ok(Execution::Done { tag, rows: None })
     }
@@ -41,7 +41,7 @@ impl SqlSession {
         };
         privileges::administrator(&cluster.catalog(), &self.identity().current_user, action)?;
         self.outside_of_blocks(tag)?;
-        for outcome in cluster.repair(repair.clone()).await? {
+        for outcome in cluster.maintenance().repair(repair.clone()).await? {
             self.notice("NOTICE", "00000", outcome);
         }
         Ok(Execution::Done { tag, rows: None })
@@ -52,7 +52,7 @@ impl SqlSession {
         let cluster = self.engine.cluster.clone();
         privileges::administrator(&cluster.catalog(), &self.identity().current_user, "add a node")?;
         self.outside_of_blocks("ADD NODE")?;
-        cluster.add_node(address).await?;
+        cluster.maintenance().add_node(address).await?;
         Ok(Execution::Done { tag: "ADD NODE", rows: None })
     }
 
@@ -66,7 +66,7 @@ impl SqlSession {
             RebalanceOrder { remove: true, .. } => "REMOVE NODE",
         };
         self.outside_of_blocks(tag)?;
-        cluster.rebalance(order).await?;
+        cluster.maintenance().rebalance(order).await?;
         Ok(Execution::Done { tag, rows: None })
     }
 

@@ -75,7 +75,7 @@ impl SqlSession {
                     let site = txn.lost_copy();
                     self.current.rollback();
                     if let Some(site) = site {
-                        self.engine.cluster.set_aside(site).await?;
+                        self.engine.cluster.maintenance().set_aside(site).await?;
                     }
                     if attempt > 1 {
                         // Whoever has looked has found the site, as a node is still found that is about to stop.

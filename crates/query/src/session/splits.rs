@@ -32,7 +32,6 @@ impl SqlSession {
         privileges::administrator(&catalog, &self.identity().current_user, what)?;
         self.outside_of_blocks(command.unwrap_or(tag))?;
         let splitter = self.engine.cluster.splitter();
-        let splitter = splitter.ok_or_else(|| Error::unsupported(format!("{tag} is not supported")))?;
         let (root, reshape) = match statement {
             Splitting::Split { fragment, table, at } => {
                 let (root, fragment) = of_root(&catalog, table.as_deref(), fragment)?;

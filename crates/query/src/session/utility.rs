@@ -62,7 +62,7 @@ impl SqlSession {
             let site = catalog
                 .site(site)
                 .ok_or_else(|| Error::new(ErrorKind::UndefinedObject, format!("site \"{site}\" does not exist")))?;
-            let found = cx.cluster.site_tables(site.id, schema).await?;
+            let found = cx.cluster.sites().site_tables(site.id, schema).await?;
             let binder = ddl::Binder { catalog: &catalog, state: &state };
             let definition = binder.import_schema(site, schema, tables, &found)?;
             let tag = definition.tag;
@@ -120,7 +120,7 @@ impl SqlSession {
                     let id = catalog.sequence(&sequence).map(|s| s.id).ok_or_else(|| {
                         Error::new(ErrorKind::UndefinedTable, format!("relation \"{sequence}\" does not exist"))
                     })?;
-                    self.engine.cluster.set_sequence(id, value, false).await?;
+                    self.engine.cluster.sequences().set_sequence(id, value, false).await?;
                     // The sequence has a new id, but a restart does not affect `currval`.
                     let mut values = self.sequences.lock();
                     let current = checked.sequence(&sequence).and_then(|old| values.by_sequence.get(&old.id).copied());

@@ -56,7 +56,7 @@ impl SqlSession {
         let columns = columns();
         let types: Vec<SqlType> = columns.iter().map(|column| column.ty.clone()).collect();
         let schema = rows::schema_of(columns.iter().map(|column| (column.name.as_str(), &column.ty)));
-        let found = self.engine.cluster.verify(tables.map(<[String]>::to_vec));
+        let found = self.engine.cluster.maintenance().verify(tables.map(<[String]>::to_vec));
         let has_blobs = tables.is_none_or(|tables| tables.iter().any(|table| table == BLOBS));
         let lost = has_blobs.then(|| blobs::missing(self.engine.clone()).map_ok(Verified::Finding));
         let found = found.chain(stream::iter(lost).flatten()).ready_chunks(BATCH);

@@ -2,7 +2,11 @@
 
 use super::*;
 use crate::copies::course::{Course, FIRST_ROWS, Pace, Pass, Progress};
-use atoll_model::{CatalogVersion, Column, ColumnId, Fragmentation, ReadBalance, RelationId, Replication, SqlType};
+use crate::rows::{Image, change, images};
+use atoll_model::{
+    CatalogVersion, Column, ColumnId, Fragmentation, ReadBalance, RelationId, Replication, SqlType, Value,
+};
+use atoll_ports::site::RowChange;
 use std::time::Duration;
 
 fn table() -> Table {

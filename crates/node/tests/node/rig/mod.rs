@@ -267,7 +267,7 @@ impl Rig {
         let deadline = Instant::now() + Duration::from_secs(20);
         while self.prepared()? > 0 {
             if Instant::now() > deadline {
-                return Err(format!("left in doubt: {:?}", known(self.node().transactions())).into());
+                return Err(format!("left in doubt: {:?}", known(self.node().views().transactions())).into());
             }
             std::thread::sleep(Duration::from_millis(20));
         }

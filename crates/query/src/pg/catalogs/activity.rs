@@ -105,7 +105,7 @@ pub(super) fn own() -> Vec<Definition> {
         asked("waits", "node:l transaction_id:l blocked_by_node:l blocked_by:l", |asking| {
             let at = |(node, id): TransactionAt| [node.map_or(Value::Null, |node| number(node.0.into())), number(id)];
             let row = move |(waits, holds)| [at(waits), at(holds)].concat();
-            async move { asking.cluster.waits().await.into_iter().map(row).collect() }.boxed()
+            async move { asking.cluster.views().waits().await.into_iter().map(row).collect() }.boxed()
         }),
     ]
 }

@@ -72,7 +72,7 @@ pub(super) fn tables() -> Vec<Definition> {
             rows
         }),
         table("site_states", "site:t state:t", |s| {
-            let state = |id| if s.cluster.is_down(id) { "down" } else { "up" };
+            let state = |id| if s.cluster.sites().is_down(id) { "down" } else { "up" };
             s.catalog.sites.values().map(|site| vec![t(&site.name), t(state(site.id))]).collect()
         }),
         table("replica_uses", "fragment_id:o site:t reads:l writes:l", |s| {

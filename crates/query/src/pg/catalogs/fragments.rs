@@ -19,7 +19,7 @@ pub(super) fn definition() -> Definition {
 }
 
 fn row(s: &Source<'_>, x: &Table, f: &Fragment) -> Row {
-    let (size, load) = (s.cluster.statistics(x, f.id), s.loads.get(&f.id));
+    let (size, load) = (s.cluster.sites().statistics(x, f.id), s.loads.get(&f.id));
     let sites = f.replicas.iter().filter_map(|id| s.catalog.sites.get(id)).map(|site| t(&site.name));
     let keys = match load {
         None => t("[]"),

@@ -12,14 +12,16 @@ pub(super) fn tables() -> Vec<Definition> {
             "groups",
             "name:t members:T leader:t leader_since:z elections:l quorum:t commit_quorum:l seal_quorum:l election:t epoch:l committed:l \
              in_doubt:l problem:t",
-            |Asking { cluster, .. }| async move { cluster.groups().await.into_iter().map(group).collect() }.boxed(),
+            |Asking { cluster, .. }| {
+                async move { cluster.views().groups().await.into_iter().map(group).collect() }.boxed()
+            },
         ),
         asked(
             "group_members",
             "group_name:t member:t role:t stored:l applied:l lag:l latency_us:l uptime_s:l crashes:l problem:t stuck:b",
             |Asking { cluster, .. }| {
                 let members = |GroupInfo { name, members, .. }| members.into_iter().map(move |x| member(&name, x));
-                async move { cluster.groups().await.into_iter().flat_map(members).collect() }.boxed()
+                async move { cluster.views().groups().await.into_iter().flat_map(members).collect() }.boxed()
             },
         ),
     ]

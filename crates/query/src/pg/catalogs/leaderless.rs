@@ -18,11 +18,11 @@ pub(super) fn tables() -> Vec<Definition> {
             "leaderless_copies",
             "table_name:t fragment:t site:t role:t reachable:b in_sync:b clock:j received_rows:l received_bytes:l",
             |Asking { cluster, .. }| {
-                async move { each(&cluster.catalog(), &cluster.leaderless_copies().await, copy) }.boxed()
+                async move { each(&cluster.catalog(), &cluster.views().leaderless_copies().await, copy) }.boxed()
             },
         ),
         asked("tombstones", "table_name:t fragment:t site:t tombstones:l waits_for:T", |Asking { cluster, .. }| {
-            async move { each(&cluster.catalog(), &cluster.leaderless_copies().await, tombstones) }.boxed()
+            async move { each(&cluster.catalog(), &cluster.views().leaderless_copies().await, tombstones) }.boxed()
         }),
         asked(
             "lost_updates",
@@ -101,7 +101,7 @@ async fn lost_updates(Asking { cluster, session, .. }: Asking) -> Vec<Row> {
         if !session.as_ref().is_some_and(|session| session.may_select(table.id)) {
             continue;
         }
-        rows.extend(cluster.lost_updates(table.id).await.into_iter().map(|LostUpdate { loss, noticed }| {
+        rows.extend(cluster.views().lost_updates(table.id).await.into_iter().map(|LostUpdate { loss, noticed }| {
             vec![
                 t(&table.name),
                 t(&loss.key),

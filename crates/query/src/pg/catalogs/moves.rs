@@ -24,7 +24,7 @@ pub(super) fn table() -> Definition {
                     maybe(x.last_error),
                 ]
             };
-            async move { cluster.moves().await.into_iter().map(row).collect() }.boxed()
+            async move { cluster.views().moves().await.into_iter().map(row).collect() }.boxed()
         },
     )
 }

@@ -121,7 +121,7 @@ pub(super) fn tables() -> Vec<Definition> {
 pub(super) fn size(s: &Source<'_>, table: &Table) -> (i64, i64, i64) {
     let mut sum = (0u64, 0u64, 0u64);
     for fragment in &table.fragments {
-        let one = s.cluster.statistics(table, fragment.id);
+        let one = s.cluster.sites().statistics(table, fragment.id);
         sum = (sum.0 + one.rows, sum.1 + one.bytes, sum.2 + one.modifications);
     }
     let signed = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
@@ -243,7 +243,7 @@ fn classes(s: &Source<'_>) -> Vec<Row> {
         rows.push(Class { children: declared, tuples, bytes, ..class(i64::from(x.id.0), &x.name, kind) }.row());
         if declared {
             for f in x.fragments.partitions() {
-                let one = s.cluster.statistics(x, f.id);
+                let one = s.cluster.sites().statistics(x, f.id);
                 let bounds = super::bounds::text(s, x, &f.bounds);
                 rows.push(
                     Class {

@@ -291,7 +291,7 @@ impl TableProvider for SystemTable {
         let hooks = session.config_options().extensions.get::<SessionHooks>().and_then(|h| h.0.as_ref());
         let settings = hooks.map(|h| h.settings()).unwrap_or_default();
         let is_read = |first: usize| projection.is_none_or(|columns| columns.iter().any(|at| *at >= first));
-        let loads = match self.definition.loads.filter(|first| is_read(*first)).and_then(|_| self.cluster.splitter()) {
+        let loads = match self.definition.loads.filter(|first| is_read(*first)).map(|_| self.cluster.splitter()) {
             Some(splitter) => splitter.loads().await.into_iter().map(|load| (load.fragment, load)).collect(),
             None => BTreeMap::new(),
         };

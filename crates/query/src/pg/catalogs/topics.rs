@@ -150,7 +150,11 @@ async fn events_of(cluster: &Arc<dyn Cluster>, catalog: &Catalog, table: Relatio
                 }
             }
         }
-        count += if seen < u64::from(COUNTED) { seen } else { seen.max(cluster.statistics(table, fragment.id).rows) };
+        count += if seen < u64::from(COUNTED) {
+            seen
+        } else {
+            seen.max(cluster.sites().statistics(table, fragment.id).rows)
+        };
     }
     Some((count, first))
 }

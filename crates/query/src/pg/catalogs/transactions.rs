@@ -23,7 +23,7 @@ pub(super) fn tables() -> Vec<Definition> {
                         b(x.has_writes),
                     ]
                 };
-                async move { cluster.transactions().await.into_iter().map(row).collect() }.boxed()
+                async move { cluster.views().transactions().await.into_iter().map(row).collect() }.boxed()
             },
         ),
         asked(
@@ -43,7 +43,7 @@ pub(super) fn tables() -> Vec<Definition> {
                         maybe(x.problem.clone()),
                     ]
                 };
-                async move { cluster.in_doubt().await.iter().map(row).collect() }.boxed()
+                async move { cluster.views().in_doubt().await.iter().map(row).collect() }.boxed()
             },
         ),
         asked(
@@ -61,7 +61,7 @@ pub(super) fn tables() -> Vec<Definition> {
                         x.timestamp.and_then(|at| i64::try_from(at.0).ok()).map_or(Value::Null, Value::Int8),
                     ]
                 };
-                async move { cluster.transactions_log().await.into_iter().map(row).collect() }.boxed()
+                async move { cluster.views().transactions_log().await.into_iter().map(row).collect() }.boxed()
             },
         ),
     ]

@@ -64,7 +64,7 @@ pub(crate) fn hand_down(
     let servers: HashMap<SiteId, (String, SiteEngine)> = catalog
         .sites
         .values()
-        .filter(|site| cluster.answers_queries(site.id))
+        .filter(|site| cluster.sites().answers_queries(site.id))
         .map(|site| (site.id, (site.name.clone(), engine(site))))
         .collect();
     if servers.is_empty() {
@@ -126,7 +126,7 @@ impl Down<'_> {
     /// Whether the rows wanted are looked up by values of a key or an index: so few are not worth a plan at another node.
     fn is_found(&self, scan: &TableScan, table: &AtollTable) -> bool {
         let table = &table.table;
-        let rows = table.fragments.iter().map(|f| self.cluster.statistics(table, f.id).rows).max().unwrap_or(0);
+        let rows = table.fragments.iter().map(|f| self.cluster.sites().statistics(table, f.id).rows).max().unwrap_or(0);
         Access::choose(table, &predicate::domains(table, &scan.filters), rows).equal > 0
     }
 
@@ -187,7 +187,10 @@ impl Down<'_> {
         for condition in split_conjunction(&filter.predicate) {
             let mut more = block.clone();
             let is_taken = |block: &Block| {
-                block.clone().finish(schema).is_ok_and(|query| self.cluster.statement(block.site, &query).is_ok())
+                block
+                    .clone()
+                    .finish(schema)
+                    .is_ok_and(|query| self.cluster.sites().statement(block.site, &query).is_ok())
             };
             if more.require(schema, condition).is_ok() && is_taken(&more) {
                 block = more;

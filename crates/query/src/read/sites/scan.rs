@@ -69,7 +69,7 @@ impl Asked {
     /// The query to send, with what filters say now, if the site takes that.
     fn query_now(&self, filters: &[Arc<dyn PhysicalExpr>]) -> SiteQuery {
         let narrowed = narrowed(&self.query, filters);
-        let taken = narrowed.filter(|query| self.cluster.statement(self.site, query).is_ok());
+        let taken = narrowed.filter(|query| self.cluster.sites().statement(self.site, query).is_ok());
         taken.unwrap_or_else(|| self.query.clone())
     }
 }
@@ -103,7 +103,7 @@ impl SiteTable {
             .take_while(|(at, _)| !of.field(*at).data_type().is_floating())
             .collect();
         let query = block.finish(of)?;
-        let statement = cluster.statement(site, &query).map_err(|e| e.message().to_owned())?;
+        let statement = cluster.sites().statement(site, &query).map_err(|e| e.message().to_owned())?;
         // What cannot be NULL in the plan must not be NULL here: DataFusion compares the two.
         let field = |(at, field): (usize, &Arc<Field>)| field.as_ref().clone().with_name(format!("c{at}"));
         let schema = Arc::new(Schema::new(of.fields().iter().enumerate().map(field).collect::<Vec<_>>()));
@@ -121,7 +121,7 @@ impl SiteTable {
 fn estimate(block: &Block, cluster: &Arc<dyn Cluster>) -> usize {
     let (sources, filtered, limit, group) = block.shape();
     let rows = |source: &Source| -> u64 {
-        source.fragments().map(|fragment| cluster.statistics(&source.replica.table, fragment).rows).sum()
+        source.fragments().map(|fragment| cluster.sites().statistics(&source.replica.table, fragment).rows).sum()
     };
     let mut all = sources.iter().map(rows).max().unwrap_or(0);
     if filtered || sources.iter().any(|s| matches!(s.join, SourceJoin::Inner(_))) {

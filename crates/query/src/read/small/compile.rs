@@ -73,7 +73,7 @@ impl Compiler<'_> {
         let table = table_of(scan)?;
         // Those are better asked once, for all that they can compute.
         let mut sites = table.table.fragments.iter().flat_map(|fragment| &fragment.replicas);
-        if sites.any(|site| self.cluster.answers_queries(*site)) {
+        if sites.any(|site| self.cluster.sites().answers_queries(*site)) {
             return None;
         }
         let columns = match &scan.projection {

@@ -78,7 +78,7 @@ impl Scan {
         }
         let mut fragments = table.reduce(&domains);
         fragments.retain(|at| self.fragments.as_ref().is_none_or(|meant| meant.contains(at)));
-        let all = fragments.iter().map(|at| run.cluster.statistics(table, table.fragments[*at].id).rows).sum();
+        let all = fragments.iter().map(|at| run.cluster.sites().statistics(table, table.fragments[*at].id).rows).sum();
         let mut access = Access::choose(table, &domains, all);
         let mut rows = size::rows_along(&access, all);
         let first = wanted.first.as_ref().filter(|first| first.rows < ROWS && !access.unique).and_then(|first| {

@@ -1,0 +1,109 @@
+//! The committed catalog, the lock that serializes its changes, and the replicas that dropped objects leave behind.
+//!
+//! Invariant: at most one transaction in the cluster holds the catalog lock.
+
+use crate::definitions::Definitions;
+use crate::persist::{self, Purge};
+use crate::role::ClusterRole;
+use crate::term::{Guard, Question, Resource};
+use arc_swap::ArcSwap;
+use atoll_model::{Catalog, CatalogVersion, FragmentId, Result, SiteId};
+use atoll_protocol::locks::Mode;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+use tokio::sync::OwnedMutexGuard;
+
+/// The right to change the catalog, here and among the nodes.
+pub(crate) struct CatalogRight {
+    _here: OwnedMutexGuard<()>,
+    _among_all: Option<Guard>,
+}
+
+/// A copy to be purged, and who may still read it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pending {
+    pub(crate) purge: Purge,
+    /// Transactions of this node with lower numbers.
+    pub(crate) boundary: u64,
+    /// Those of other nodes that see an older catalog.
+    pub(crate) version: CatalogVersion,
+}
+
+/// A node's copy of the committed catalog.
+pub(crate) struct CatalogManager {
+    role: Arc<ClusterRole>,
+    /// The latest committed catalog. [`crate::publish`] replaces it.
+    pub(crate) current: ArcSwap<Definitions>,
+    /// The local part of the catalog lock.
+    ddl: Arc<tokio::sync::Mutex<()>>,
+    /// The lowest id for a new object. Ids from rolled back DDL are never reused.
+    pub(crate) next_object: AtomicU32,
+    /// The dropped replicas whose rows are still stored.
+    pub(crate) purges: Mutex<Vec<Pending>>,
+}
+
+impl CatalogManager {
+    pub(crate) fn new(role: Arc<ClusterRole>, catalog: Catalog, purges: Vec<Purge>) -> Self {
+        let pending = |purge| Pending { purge, boundary: 0, version: CatalogVersion(0) };
+        CatalogManager {
+            role,
+            next_object: AtomicU32::new(catalog.next_id),
+            current: ArcSwap::new(Definitions::new(Arc::new(catalog))),
+            ddl: Arc::default(),
+            purges: Mutex::new(purges.into_iter().map(pending).collect()),
+        }
+    }
+
+    /// Returns the latest committed catalog.
+    pub(crate) fn latest(&self) -> Arc<Catalog> {
+        self.current.load().catalog.clone()
+    }
+
+    /// Takes the right to change the catalog. What ids others have used meanwhile is known with it.
+    ///
+    /// # Errors
+    /// `CoordinatorChanged`; `CannotConnectNow`: without a majority nobody has it.
+    pub(crate) async fn lock(&self) -> Result<CatalogRight> {
+        self.role.check_majority()?;
+        let here = self.ddl.clone().lock_owned().await;
+        let among_all = match &self.role.term {
+            None => None,
+            Some(term) => {
+                let guard = term.lock(Resource::Catalog, Mode::Exclusive, Duration::ZERO).await?;
+                let next = u32::try_from(term.number(Resource::Catalog)).unwrap_or(u32::MAX);
+                self.next_object.fetch_max(next, Ordering::Relaxed);
+                Some(guard)
+            }
+        };
+        Ok(CatalogRight { _here: here, _among_all: among_all })
+    }
+
+    /// Tells the other nodes of a catalog that is committed, and returns when it is in force everywhere.
+    pub(crate) async fn broadcast(&self, definitions: &Definitions, dropped: Vec<Purge>) {
+        let Some(term) = &self.role.term else { return };
+        match persist::encode(definitions.catalog.written_format(), &*definitions.catalog) {
+            Ok(stored) => term.tell_all(&Question::Catalog { stored, dropped }).await,
+            // Another term begins with what is stored.
+            Err(error) => {
+                tracing::error!(%error, "a catalog that was stored cannot be written again");
+                term.end();
+            }
+        }
+    }
+
+    pub(crate) fn forget_purged(&self, done: &[Purge]) {
+        self.purges.lock().retain(|pending| !done.contains(&pending.purge));
+    }
+
+    /// Whether rows of an earlier copy of a fragment are yet to be removed from a site.
+    pub(crate) fn is_being_purged(&self, site: SiteId, fragment: FragmentId) -> bool {
+        let purged = self.purges.lock().iter().filter(|p| p.purge.1 == fragment).map(|p| p.purge.0).collect::<Vec<_>>();
+        let catalog = self.current.load();
+        // Members of a group store its copies.
+        purged
+            .into_iter()
+            .any(|other| catalog.stored_at(other).iter().any(|store| catalog.stored_at(site).contains(store)))
+    }
+}

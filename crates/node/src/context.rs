@@ -1,0 +1,66 @@
+//! The components that transactions and background tasks share.
+//!
+//! Invariant: replica groups stop when the last user of the context is gone.
+
+use crate::active::Active;
+use crate::admission::Admission;
+use crate::catalog::CatalogManager;
+use crate::changes::Changes;
+use crate::coordinator::Coordinator;
+use crate::deadlocks::DeadlockDetector;
+use crate::gates::Gates;
+use crate::home::Home;
+use crate::leaderless::Replicator;
+use crate::meter::Meters;
+use crate::role::ClusterRole;
+use crate::sequences::Sequences;
+use crate::serving::ServingReplicas;
+use crate::sites::Sites;
+use atoll_model::{Error, Result};
+use std::sync::{Arc, OnceLock, Weak};
+
+/// A background service that reacts to catalog changes.
+pub(crate) trait CatalogObserver: Send + Sync {
+    /// Called after a new catalog has been published on this node. It must not block.
+    fn catalog_changed(self: Arc<Self>);
+}
+
+/// The shared components of a node. It has no behaviour of its own.
+pub(crate) struct NodeContext {
+    pub(crate) role: Arc<ClusterRole>,
+    pub(crate) home: Home,
+    pub(crate) catalog: CatalogManager,
+    pub(crate) sites: Arc<Sites>,
+    pub(crate) coordinator: Arc<Coordinator>,
+    pub(crate) gates: Gates,
+    pub(crate) active: Active,
+    pub(crate) admission: Admission,
+    pub(crate) sequences: Sequences,
+    pub(crate) changes: Changes,
+    pub(crate) serving: ServingReplicas,
+    pub(crate) meters: Meters,
+    pub(crate) replicator: Option<Arc<Replicator>>,
+    /// Set once, when the node opens.
+    pub(crate) observers: OnceLock<Vec<Weak<dyn CatalogObserver>>>,
+}
+
+impl NodeContext {
+    pub(crate) fn deadlocks(&self) -> DeadlockDetector<'_> {
+        DeadlockDetector {
+            coordinator: &self.coordinator,
+            gates: &self.gates,
+            active: &self.active,
+            term: self.role.term.as_deref(),
+        }
+    }
+
+    pub(crate) fn replicator(&self) -> Result<&Arc<Replicator>> {
+        self.replicator.as_ref().ok_or_else(|| Error::unsupported("this node has no store for leaderless tables"))
+    }
+}
+
+impl Drop for NodeContext {
+    fn drop(&mut self) {
+        self.sites.stop_groups();
+    }
+}

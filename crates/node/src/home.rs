@@ -1,0 +1,55 @@
+//! The home site, which stores the node's own metadata. In a cluster it is replicated to all nodes.
+//!
+//! Invariant: a branch from [`Home::branch`] sees everything that any node committed before the call.
+
+use crate::persist;
+use crate::sequences::Journal;
+use crate::term::Term;
+use atoll_macros::dyn_async;
+use atoll_model::{Error, ErrorKind, Result};
+use atoll_ports::site::{Branch, BranchOptions, Site};
+use std::sync::Arc;
+
+/// Access to the home site.
+pub(crate) struct Home {
+    pub(crate) site: Arc<dyn Site>,
+    pub(crate) term: Option<Arc<Term>>,
+}
+
+impl Home {
+    /// A fresh branch for the node's own values, which shows what every node has committed there.
+    pub(crate) async fn branch(&self) -> Result<Arc<dyn Branch>> {
+        if let Some(term) = &self.term {
+            term.links().caught_up().await?;
+        }
+        self.site.begin(BranchOptions::default()).await
+    }
+
+    /// The number of a node's run that is about to take part, durable before it is used. They are drawn one after the other.
+    ///
+    /// # Errors
+    /// Those of writing.
+    pub(crate) async fn next_run(&self) -> Result<u32> {
+        let branch = self.branch().await?;
+        let run = draw_run(&*branch)?;
+        branch.commit().await?;
+        Ok(run)
+    }
+}
+
+#[dyn_async]
+impl Journal for Home {
+    async fn open(&self) -> Result<Arc<dyn Branch>> {
+        self.branch().await
+    }
+}
+
+/// The number of the next run, which is written into a branch.
+///
+/// # Errors
+/// `ProgramLimit`: there are no more; those of reading.
+pub(crate) fn draw_run(branch: &dyn Branch) -> Result<u32> {
+    let before: u64 = persist::read(branch, "count of starts", persist::STARTS, 1)?.unwrap_or(0);
+    persist::write(branch, persist::STARTS, 1, &(before + 1))?;
+    u32::try_from(before + 1).map_err(|_| Error::new(ErrorKind::ProgramLimit, "the node was started too often"))
+}

@@ -1,0 +1,129 @@
+//! What is kept of the keys of a fragment's operations, in bounded space: the heaviest ones, and a fair sample.
+//!
+//! Invariant: which operations are looked at follows from their numbers alone, so the others cost neither a lock nor a key.
+
+use crate::rows::{Key, same};
+use atoll_model::{Value, hash_values};
+use std::cmp::Reverse;
+
+/// Keys that are counted. One with more than this part of the operations is among them for certain.
+const COUNTED: usize = 64;
+
+/// The heaviest keys that are told.
+pub(crate) const TOLD: usize = 10;
+
+/// So many operations are all counted; of later ones, one in [`STRIDE`] stands for as many.
+const EXACT: u64 = 1024;
+const STRIDE: u64 = 16;
+
+/// Keys of a sample.
+const SAMPLED: u64 = 64;
+
+/// Bytes of a key beyond which it is not kept.
+pub(super) const LARGEST: usize = 512;
+
+/// A number that looks drawn by lot (SplitMix64), so that no rhythm of the clients hides a key.
+fn lot(number: u64) -> u64 {
+    let mut z = number.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    z ^ (z >> 31)
+}
+
+/// The heaviest keys, by Space-Saving (Metwally, Agrawal and El Abbadi): a new key takes the place and the count of the lightest.
+#[derive(Default)]
+pub(super) struct Heavy(Vec<Counter>);
+
+struct Counter {
+    hash: u64,
+    key: Key,
+    count: u64,
+    /// What of the count was taken over.
+    inherited: u64,
+}
+
+impl Heavy {
+    /// For how many operations the one with this number is counted, if it is.
+    pub(super) fn weight(number: u64) -> Option<u64> {
+        if number < EXACT { Some(1) } else { lot(number).is_multiple_of(STRIDE).then_some(STRIDE) }
+    }
+
+    pub(super) fn add(&mut self, key: &[Value], weight: u64) {
+        let hash = hash_values(&key.iter().collect::<Vec<_>>());
+        if let Some(known) = self.0.iter_mut().find(|counter| counter.hash == hash && same(&counter.key, key)) {
+            known.count += weight;
+        } else if self.0.len() < COUNTED {
+            self.0.push(Counter { hash, key: key.to_vec(), count: weight, inherited: 0 });
+        } else if let Some(lightest) = self.0.iter_mut().min_by_key(|counter| counter.count) {
+            *lightest = Counter { hash, key: key.to_vec(), count: lightest.count + weight, inherited: lightest.count };
+        }
+    }
+
+    /// The heaviest first, each with what was counted of itself.
+    pub(super) fn heaviest(&self) -> Vec<(Key, u64)> {
+        let mut all: Vec<(&Key, u64)> = self.0.iter().map(|c| (&c.key, c.count - c.inherited)).collect();
+        all.sort_by_key(|(_, count)| Reverse(*count));
+        all.into_iter().take(TOLD).map(|(key, count)| (key.clone(), count)).collect()
+    }
+}
+
+/// Keys of some operations out of those since a first one, each as likely as any other (reservoir sampling), with their numbers.
+#[derive(Default)]
+pub(super) struct Sample(Vec<(u64, Key)>);
+
+impl Sample {
+    /// The place that the operation with this number gets, if any.
+    pub(super) fn place(number: u64, first: u64) -> Option<usize> {
+        let before = number.checked_sub(first)?;
+        let place =
+            if before < SAMPLED { before } else { ((u128::from(lot(!number)) * u128::from(before + 1)) >> 64) as u64 };
+        (place < SAMPLED).then_some(place as usize)
+    }
+
+    pub(super) fn put(&mut self, place: usize, number: u64, key: Key) {
+        match self.0.get_mut(place) {
+            Some(taken) => *taken = (number, key),
+            None => self.0.push((number, key)),
+        }
+    }
+
+    /// The keys in the order of their operations, which share a weight.
+    pub(super) fn weighted(&self, weight: f64) -> Vec<(Key, f64)> {
+        let mut all: Vec<&(u64, Key)> = self.0.iter().collect();
+        all.sort_by_key(|(number, _)| *number);
+        all.into_iter().map(|(_, key)| (key.clone(), weight / self.0.len() as f64)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_heavy_key_stands_out_of_very_many_also_in_step_with_the_stride() {
+        let mut heavy = Heavy::default();
+        for number in 0..400_000 {
+            let key = if number % STRIDE == 5 { -1 } else { number as i64 };
+            if let Some(weight) = Heavy::weight(number) {
+                heavy.add(&[Value::Int8(key)], weight);
+            }
+        }
+        let told = heavy.heaviest();
+        assert_eq!((heavy.0.len(), told.len(), &told[0].0), (COUNTED, TOLD, &vec![Value::Int8(-1)]));
+        assert!((22_500..27_500).contains(&told[0].1), "{told:?}");
+        assert!(told[1].1 <= STRIDE, "{told:?}");
+    }
+
+    #[test]
+    fn a_sample_is_of_early_and_late_operations_alike() {
+        let (mut sample, first) = (Sample::default(), 777);
+        for number in first..first + 100_000 {
+            if let Some(place) = Sample::place(number, first) {
+                sample.put(place, number, vec![Value::Int8((number - first) as i64)]);
+            }
+        }
+        let keys: Vec<i64> = sample.weighted(1.0).iter().filter_map(|(key, _)| key[0].as_i64()).collect();
+        assert!(keys.len() == SAMPLED as usize && keys.is_sorted());
+        assert!((35_000..65_000).contains(&keys[keys.len() / 2]), "{keys:?}");
+    }
+}

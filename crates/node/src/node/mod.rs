@@ -1,0 +1,351 @@
+//! The node: opens the shared components, starts the background tasks, and provides the ports to the query layer.
+//!
+//! Invariant: a node serves one term. Its background tasks end when it is dropped.
+
+mod admin;
+mod rpc;
+mod sequences;
+mod views;
+
+use crate::active::Active;
+use crate::admission::Admission;
+use crate::advisory::AdvisoryService;
+use crate::catalog::CatalogManager;
+use crate::changes::Changes;
+use crate::cluster_coordinator::Lead;
+use crate::context::{CatalogObserver, NodeContext};
+use crate::coordinator::{Coordinator, TransactionOptions};
+use crate::copies::{self, ReplicaManager};
+use crate::gates::Gates;
+use crate::home::Home;
+use crate::island::Remains;
+use crate::meter::Meters;
+use crate::publish;
+use crate::purge;
+use crate::role::ClusterRole;
+use crate::sequences::Sequences;
+use crate::serving::ServingReplicas;
+use crate::sites::{Environment, Sites};
+use crate::splits::SplitManager;
+use crate::start::Start;
+use crate::term::{Resource, Term};
+use crate::transaction::Txn;
+use admin::Admin;
+use atoll_model::leaderless::Clock;
+use atoll_model::{Catalog, Error, ErrorKind, FragmentId, NodeId, Result, SiteId};
+use atoll_ports::cluster::{
+    AdvisoryLocks, Cluster, ClusterViews, DataDirectory, Maintenance, NodeInfo, SequenceAllocator, SiteInfo,
+    Transaction,
+};
+use atoll_ports::site::{BranchOptions, Lost, Site};
+use atoll_ports::splits::Splitter;
+use atoll_protocol::locks::Mode;
+use sequences::SequenceService;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::atomic::AtomicI64;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+use views::Views;
+
+/// The node of a database that has one.
+const ALONE: NodeId = NodeId(1);
+
+/// One server's part of the database.
+pub struct Node {
+    context: Arc<NodeContext>,
+    /// Set if this node is the cluster's coordinator.
+    lead: Option<Arc<Lead>>,
+    replicas: Arc<ReplicaManager>,
+    splits: Arc<SplitManager>,
+    sequences: Arc<SequenceService>,
+    advisory: Arc<AdvisoryService>,
+    admin: Arc<Admin>,
+    views: Arc<Views>,
+}
+
+/// A part in a term that ends with the attempt to take it: nobody would answer for this node.
+struct Entered(Option<Arc<Term>>);
+
+impl Entered {
+    fn stays(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for Entered {
+    fn drop(&mut self) {
+        if let Some(term) = self.0.take() {
+            term.end();
+        }
+    }
+}
+
+impl Node {
+    /// Opens the database: reads its catalog (or makes a fresh one), opens its sites, and starts the background work. Needs a
+    /// tokio runtime.
+    ///
+    /// # Errors
+    /// `DataCorrupted` or `NotSupported` for a catalog that cannot be read; those of opening sites.
+    pub async fn open(around: Box<dyn Environment>) -> Result<Arc<Node>> {
+        Self::open_with(around, TransactionOptions::default()).await
+    }
+
+    /// As [`Node::open`], with other options.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn open_with(around: Box<dyn Environment>, options: TransactionOptions) -> Result<Arc<Node>> {
+        let replicator = around.replicator();
+        let sites = Arc::new(Sites::new(around));
+        let fresh = Catalog::initial();
+        let first = fresh.sites.values().next().ok_or_else(|| Error::internal("a fresh catalog has a site"))?;
+        let home = sites.home(first)?;
+        let links = sites.links();
+        let follows = match &links {
+            Some(links) if links.lead() != links.me() => Some(Term::enter(links.clone()).await?),
+            _ => None,
+        };
+        let entered = Entered(follows.clone());
+        if let Some(links) = &links {
+            links.caught_up().await?;
+        }
+        let island = sites.island();
+        let Start { past, catalog, purges, row_ids } = match &island {
+            Some(remains) => Start::in_minority(remains),
+            None => {
+                let me = links.as_ref().map_or(ALONE, |links| links.me());
+                Start::read(&*home, me, follows.as_deref()).await?
+            }
+        };
+        let me = past.me;
+        sites.begin(me.run);
+        let is_relocated = sites.start_ownership(past.cluster, &home).await?;
+        let (lead, term) = match (links, follows) {
+            (Some(links), None) => {
+                let (lead, term) = Lead::begin(links, me);
+                (Some(lead), Some(term))
+            }
+            (_, follows) => (None, follows),
+        };
+
+        for site in catalog.sites.values() {
+            sites.ensure(site)?;
+        }
+        if lead.is_some() && island.is_none() {
+            // Whoever else takes part has yet to enter.
+            sites.refuse(Lost::AllOthers).await;
+        }
+        let coordinator = Coordinator::begin(options, past, sites.clone(), home.clone(), term.clone());
+        let role = Arc::new(ClusterRole { term: term.clone(), island });
+        let context = Arc::new(NodeContext {
+            home: Home { site: home, term },
+            catalog: CatalogManager::new(role.clone(), catalog, purges),
+            serving: ServingReplicas::new(role.clone()),
+            role,
+            sites,
+            coordinator,
+            gates: Gates::default(),
+            active: Active::new(),
+            admission: Admission::default(),
+            sequences: Sequences::default(),
+            changes: Changes::default(),
+            meters: Meters::default(),
+            replicator,
+            observers: OnceLock::new(),
+        });
+        let node = Node::start(context, lead, row_ids);
+        if node.context.role.term.is_none() {
+            node.context.sites.ownership.await_takeover(is_relocated).await;
+        }
+        entered.stays();
+        Ok(node)
+    }
+
+    /// Creates the services and starts their background tasks.
+    fn start(context: Arc<NodeContext>, lead: Option<Arc<Lead>>, next_row_id: i64) -> Arc<Node> {
+        let replicas = ReplicaManager::new(context.clone(), lead.clone());
+        let splits = SplitManager::new(context.clone());
+        context
+            .observers
+            .get_or_init(|| vec![Arc::downgrade(&replicas) as Weak<dyn CatalogObserver>, Arc::downgrade(&splits) as _]);
+        publish::initial(&context);
+        if let Some(lead) = &lead {
+            lead.is_of(Arc::downgrade(&context));
+        }
+        if context.role.runs_maintenance() {
+            tokio::spawn(purge::run(Arc::downgrade(&context)));
+            tokio::spawn(copies::run(Arc::downgrade(&replicas)));
+        }
+        publish::notify_observers(&context);
+        splits.start();
+        tokio::spawn(keep_share(Arc::downgrade(&context)));
+        Arc::new(Node {
+            sequences: Arc::new(SequenceService { node: context.clone(), row_ids: AtomicI64::new(next_row_id) }),
+            advisory: Arc::new(AdvisoryService::new(context.role.clone(), context.coordinator.me())),
+            admin: Arc::new(Admin { node: context.clone(), replicas: replicas.clone() }),
+            views: Arc::new(Views { node: context.clone(), replicas: replicas.clone(), splits: splits.clone() }),
+            context,
+            lead,
+            replicas,
+            splits,
+        })
+    }
+
+    /// An orderly end: writes exact positions of sequences, so that they show no gaps. Not needed for durability.
+    ///
+    /// # Errors
+    /// Those of writing.
+    pub async fn close(&self) -> Result<()> {
+        self.context.sites.close_groups().await;
+        self.context.sites.ownership.release().await;
+        self.context.coordinator.close().await?;
+        if self.context.role.leads() {
+            self.context.sequences.give_back(&self.context.home).await?;
+        }
+        if let Some(term) = self.context.role.term.as_ref().filter(|term| !term.leads()) {
+            term.leave().await;
+        }
+        Ok(())
+    }
+
+    /// Resolves when this node takes part in its term no more: it is to be [abandoned](Node::abandon).
+    pub async fn lost(&self) {
+        self.context.role.term_ended().await;
+    }
+
+    /// The term is over: what this node has under way ends without it. Whoever waits for a commit whose outcome is not known yet
+    /// is told so. The node is good for nothing afterwards.
+    pub fn abandon(&self) {
+        self.context.coordinator.abandon();
+        self.context.sites.stop_groups();
+        if let Some(term) = &self.context.role.term {
+            term.end();
+        }
+    }
+
+    /// What this node knows at the end of its part in a term, if it can know all that it takes to go on as an island.
+    pub fn remains(&self) -> Option<Remains> {
+        let row_ids = self.sequences.row_ids(0);
+        if let Some(island) = &self.context.role.island {
+            return Some(Remains { row_ids, ..island.clone() });
+        }
+        let term = self.context.role.term.as_ref()?;
+        // Whoever has it alone may have changed the catalog, and not know whether that is committed.
+        (term.has(Resource::Catalog) == Some(Mode::Shared)).then(|| Remains {
+            me: self.context.coordinator.me(),
+            cluster: self.context.coordinator.cluster(),
+            epoch: term.links().epoch(),
+            catalog: self.catalog(),
+            row_ids,
+            since: term.has_followed_until(),
+            unsettled: BTreeSet::new(),
+        })
+    }
+
+    /// Takes the replicas of a node that has lost its store out of service: see [`CatalogCommand::LoseSite`].
+    ///
+    /// # Errors
+    /// Those of changing the catalog. The call can be repeated.
+    ///
+    /// [`CatalogCommand::LoseSite`]: atoll_model::CatalogCommand::LoseSite
+    pub async fn report_lost_node(&self, lost: NodeId) -> Result<()> {
+        let definitions = self.context.catalog.current.load_full();
+        for site in definitions.sites.values().filter(|site| site.node() == Some(lost)) {
+            copies::report_lost_site(&self.context, site.id).await?;
+        }
+        Ok(())
+    }
+
+    /// How many transactions run at this node.
+    pub fn open_transactions(&self) -> usize {
+        self.context.active.count()
+    }
+
+    /// A replica group that this node drives, for other nodes to use.
+    ///
+    /// # Errors
+    /// `SiteUnavailable`: it drives no such group, or not yet.
+    pub fn group(&self, id: SiteId) -> Result<Arc<dyn Site>> {
+        let missing = || Error::new(ErrorKind::SiteUnavailable, format!("replica group {id} is not driven there"));
+        Ok(self.context.sites.group(id).ok_or_else(missing)?)
+    }
+}
+
+impl fmt::Debug for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Node").field("catalog", &self.context.catalog.current.load().version).finish_non_exhaustive()
+    }
+}
+
+impl Cluster for Node {
+    fn catalog(&self) -> Arc<Catalog> {
+        self.context.catalog.latest()
+    }
+
+    fn begin(&self, options: BranchOptions) -> Arc<dyn Transaction> {
+        Txn::begin(&self.context, options)
+    }
+
+    fn leads(&self) -> bool {
+        self.context.role.leads()
+    }
+
+    fn term(&self) -> u64 {
+        self.context.role.term.as_ref().map_or(0, |term| term.links().epoch())
+    }
+
+    fn nodes(&self) -> Vec<NodeInfo> {
+        self.context.sites.nodes()
+    }
+
+    fn data_directory(&self) -> Option<DataDirectory> {
+        self.context.sites.ownership.directory()
+    }
+
+    fn is_everywhere(&self, fragment: FragmentId, clock: &Clock) -> bool {
+        self.context.replicator.as_ref().is_none_or(|replicator| replicator.is_everywhere(fragment, clock))
+    }
+
+    fn sites(&self) -> Arc<dyn SiteInfo> {
+        self.context.sites.clone()
+    }
+
+    fn sequences(&self) -> Arc<dyn SequenceAllocator> {
+        self.sequences.clone()
+    }
+
+    fn advisory_locks(&self) -> Arc<dyn AdvisoryLocks> {
+        self.advisory.clone()
+    }
+
+    fn maintenance(&self) -> Arc<dyn Maintenance> {
+        self.admin.clone()
+    }
+
+    fn splitter(&self) -> Arc<dyn Splitter> {
+        self.splits.clone()
+    }
+
+    fn views(&self) -> Arc<dyn ClusterViews> {
+        self.views.clone()
+    }
+}
+
+/// How often a node looks whether it still has its share in the catalog.
+const LOOK: Duration = Duration::from_millis(200);
+
+/// Keeps a share in the catalog: as long as a node has that, nobody changes the catalog without it. Another node that wants to gets it at once.
+async fn keep_share(node: Weak<NodeContext>) {
+    loop {
+        let Some(term) = node.upgrade().and_then(|node| node.role.term.clone()) else { return };
+        // Taken and given back, it stays until another node wants it.
+        if term.has(Resource::Catalog).is_none()
+            && term.lock(Resource::Catalog, Mode::Shared, Duration::ZERO).await.is_err()
+        {
+            return;
+        }
+        drop(term);
+        tokio::time::sleep(LOOK).await;
+    }
+}

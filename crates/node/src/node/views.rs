@@ -1,0 +1,104 @@
+//! The data behind the system views. Nodes that do not respond are left out.
+
+use crate::context::NodeContext;
+use crate::copies::{self, ReplicaManager};
+use crate::groups;
+use crate::splits::SplitManager;
+use crate::term::Question;
+use atoll_macros::dyn_async;
+use atoll_model::{RelationId, Timestamp};
+use atoll_ports::cluster::{ClusterViews, EndedTransaction, InDoubt, MoveInfo, TransactionAt, TransactionInfo};
+use atoll_ports::group::GroupInfo;
+use atoll_ports::leaderless::{CopyInfo, LostUpdate};
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// Collects the state of this node and of the other nodes.
+pub(super) struct Views {
+    pub(super) node: Arc<NodeContext>,
+    pub(super) replicas: Arc<ReplicaManager>,
+    pub(super) splits: Arc<SplitManager>,
+}
+
+impl Views {
+    /// Transactions that run at this node.
+    pub(super) fn own_transactions(&self) -> Vec<TransactionInfo> {
+        let mut all = self.node.coordinator.running();
+        let committing: Vec<u64> = all.iter().filter_map(|t| t.id).collect();
+        all.extend(self.node.active.all().iter().filter(|t| !committing.contains(&t.number())).map(|t| t.info()));
+        all
+    }
+
+    /// Returns the moves, splits and merges that this node tracks.
+    pub(super) fn local_moves(&self) -> Vec<MoveInfo> {
+        let mut moves = copies::moves(&self.replicas);
+        moves.extend(self.splits.moves());
+        moves
+    }
+}
+
+#[dyn_async]
+impl ClusterViews for Views {
+    async fn moves(&self) -> Vec<MoveInfo> {
+        match self.node.role.follows() {
+            // What is known here is better than nothing.
+            Some(term) => term.ask_lead(&Question::Moves).await.unwrap_or_else(|_| self.local_moves()),
+            None => self.local_moves(),
+        }
+    }
+
+    async fn waits(&self) -> Vec<(TransactionAt, TransactionAt)> {
+        let at =
+            |(run, number): crate::deadlocks::Who| ((run != self.node.coordinator.me()).then_some(run.node), number);
+        self.node.deadlocks().all_waits().await.into_iter().map(|(waits, holds)| (at(waits), at(holds))).collect()
+    }
+
+    async fn leaderless_copies(&self) -> Vec<CopyInfo> {
+        let Some(replicator) = &self.node.replicator else { return vec![] };
+        replicator.copies().await
+    }
+
+    async fn lost_updates(&self, table: RelationId) -> Vec<LostUpdate> {
+        let Some(replicator) = &self.node.replicator else { return vec![] };
+        replicator.losses(table).await
+    }
+
+    async fn transactions(&self) -> Vec<TransactionInfo> {
+        self.node.role.with_others(self.own_transactions(), &Question::Transactions).await
+    }
+
+    async fn in_doubt(&self) -> Vec<InDoubt> {
+        self.node.coordinator.in_doubt().await
+    }
+
+    async fn transactions_log(&self) -> Vec<EndedTransaction> {
+        let (mut all, stamps) = tokio::join!(
+            self.node.role.with_others(self.node.coordinator.ended(), &Question::Ended),
+            self.node.role.with_others(vec![], &Question::Stamps)
+        );
+        // Other nodes' come by themselves.
+        let stamps: HashMap<String, Timestamp> = stamps.into_iter().collect();
+        for transaction in &mut all {
+            transaction.timestamp = transaction.timestamp.or_else(|| stamps.get(&transaction.name).copied());
+        }
+        all.sort_by_key(|transaction| std::cmp::Reverse(transaction.ended));
+        // What was read back at the beginning of a term is known to several.
+        all.dedup_by(|a, b| a.name == b.name);
+        all
+    }
+
+    async fn groups(&self) -> Vec<GroupInfo> {
+        let catalog = self.node.catalog.current.load().catalog.clone();
+        let known = match self.node.role.follows().filter(|_| catalog.groups().next().is_some()) {
+            Some(term) => term.ask(term.links().lead(), &Question::Groups).await,
+            None => self
+                .node
+                .role
+                .check_majority()
+                .map(|()| self.node.sites.groups().values().filter_map(|g| g.info()).collect()),
+        };
+        known.unwrap_or_else(|error| {
+            catalog.groups().filter_map(|group| groups::unavailable_group(group, &error)).collect()
+        })
+    }
+}

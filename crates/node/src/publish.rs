@@ -1,0 +1,94 @@
+//! Publishes a committed catalog: makes it current on this node and updates every component that depends on it.
+//!
+//! Invariant: catalogs are published in the order of their versions, before the catalog lock is released.
+
+use crate::catalog::Pending;
+use crate::context::NodeContext;
+use crate::definitions::Definitions;
+use crate::groups::{MemberSites, Setting};
+use crate::persist::Purge;
+use atoll_model::{Catalog, SiteId};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+
+/// Applies the catalog that the node opened with.
+pub(crate) fn initial(node: &NodeContext) {
+    let definitions = node.catalog.current.load_full();
+    node.sites.ownership.follow(&definitions.catalog);
+    drive_groups(node, &definitions.catalog);
+    replicate(node, &definitions.catalog);
+    fit_admission(node, &definitions);
+}
+
+/// Makes a committed catalog the one in force.
+pub(crate) fn committed(node: &NodeContext, definitions: Arc<Definitions>, dropped: Vec<Purge>) {
+    replicate(node, &definitions.catalog);
+    node.catalog.current.store(definitions.clone());
+    for site in definitions.sites.values() {
+        if let Err(error) = node.sites.follow(site) {
+            tracing::error!(site = site.name, %error, "an altered site could not be opened; it is reached as before");
+        }
+    }
+    node.sites.ownership.follow(&definitions.catalog);
+    drive_groups(node, &definitions.catalog);
+    fit_admission(node, &definitions);
+    let sites = definitions.sites.values();
+    node.coordinator.catalog_changed(sites.filter_map(|site| node.sites.participant(site.id).ok()));
+    node.gates.retain(|id| definitions.tables.contains_key(&id));
+    if !dropped.is_empty() {
+        let (boundary, version) = (node.active.boundary(), definitions.version);
+        node.catalog.purges.lock().extend(dropped.into_iter().map(|purge| Pending { purge, boundary, version }));
+    }
+    node.serving.wake.notify_one();
+    notify_observers(node);
+}
+
+/// Another node has changed the catalog.
+pub(crate) fn received(node: &NodeContext, catalog: Catalog, dropped: Vec<Purge>) {
+    let before = node.catalog.current.load_full();
+    if catalog.version <= before.version {
+        return;
+    }
+    for gone in before.sequences.keys().filter(|id| !catalog.sequences.contains_key(id)) {
+        node.sequences.forget(*gone);
+    }
+    for site in catalog.sites.values() {
+        if let Err(error) = node.sites.ensure(site) {
+            tracing::error!(site = site.name, %error, "a site that another node has made could not be opened");
+        }
+    }
+    committed(node, Definitions::following(&before, catalog), dropped);
+}
+
+pub(crate) fn notify_observers(node: &NodeContext) {
+    for observer in node.observers.get().into_iter().flatten().filter_map(Weak::upgrade) {
+        observer.catalog_changed();
+    }
+}
+
+/// An island's catalog hides what it does not serve: copies follow each other by the real one.
+fn replicate(node: &NodeContext, catalog: &Arc<Catalog>) {
+    if let Some(replicator) = node.replicator.as_ref().filter(|_| node.role.island.is_none()) {
+        replicator.follow(catalog);
+    }
+}
+
+fn fit_admission(node: &NodeContext, definitions: &Definitions) {
+    let fragments = definitions.tables.values().flat_map(|table| &table.fragments);
+    let used: BTreeSet<SiteId> = fragments.flat_map(|fragment| &fragment.replicas).copied().collect();
+    node.admission.fit(used.into_iter().filter_map(|id| node.sites.get(id).ok().map(|open| open.site)));
+}
+
+/// Has the groups be what a committed catalog says.
+fn drive_groups(node: &NodeContext, catalog: &Arc<Catalog>) {
+    let setting = Setting {
+        sites: Arc::downgrade(&node.sites) as Weak<dyn MemberSites>,
+        home: node.home.site.clone(),
+        term: node.role.term.clone(),
+        cluster: node.coordinator.cluster(),
+        me: node.coordinator.me(),
+    };
+    if !node.coordinator.is_over() {
+        node.sites.groups().values().for_each(|group| group.follow(&setting, catalog));
+    }
+}

@@ -1,0 +1,87 @@
+//! The state that transactions share with the tasks that add and remove serving replicas.
+//!
+//! Invariant: the set of serving replicas does not change while a serializable transaction commits.
+
+use crate::role::ClusterRole;
+use crate::term::{Guard, Question, Resource};
+use atoll_model::{Result, SiteId};
+use atoll_ports::site::BranchOptions;
+use atoll_protocol::locks::Mode;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, RwLockReadGuard, RwLockWriteGuard};
+
+/// A share in the copies' places, here and among the nodes: they stay as they are.
+pub(crate) type Serving<'a> = (RwLockReadGuard<'a, ()>, Option<Guard>);
+
+/// Coordinates changes to the set of serving replicas.
+pub(crate) struct ServingReplicas {
+    role: Arc<ClusterRole>,
+    /// Held exclusively while replicas start or stop serving, and shared by serializable commits.
+    lock: tokio::sync::RwLock<()>,
+    /// Sites that were found to be down and whose replicas can be marked stale.
+    pub(crate) down: Mutex<BTreeSet<SiteId>>,
+    /// Wakes the replica maintenance task.
+    pub(crate) wake: Arc<Notify>,
+    /// Notified when a maintenance step completes or fails.
+    pub(crate) settled: Arc<Notify>,
+}
+
+impl ServingReplicas {
+    pub(crate) fn new(role: Arc<ClusterRole>) -> Self {
+        ServingReplicas {
+            role,
+            lock: tokio::sync::RwLock::default(),
+            down: Mutex::default(),
+            wake: Arc::default(),
+            settled: Arc::default(),
+        }
+    }
+
+    /// Has copies stay in their places until the answer is dropped.
+    ///
+    /// # Errors
+    /// `LockTimeout`, `CoordinatorChanged`.
+    pub(crate) async fn share_serving(&self, timeout: Duration) -> Result<Serving<'_>> {
+        let among_all = self.lock_serving(Mode::Shared, timeout).await?;
+        Ok((self.lock.read().await, among_all))
+    }
+
+    /// Waits until nobody minds that copies change their places.
+    ///
+    /// # Errors
+    /// The same.
+    pub(crate) async fn change_serving(&self) -> Result<(RwLockWriteGuard<'_, ()>, Option<Guard>)> {
+        let among_all = self.lock_serving(Mode::Exclusive, Duration::from_secs(30)).await?;
+        Ok((self.lock.write().await, among_all))
+    }
+
+    async fn lock_serving(&self, mode: Mode, timeout: Duration) -> Result<Option<Guard>> {
+        let Some(term) = &self.role.term else { return Ok(None) };
+        term.lock(Resource::Serving, mode, timeout).await.map(Some)
+    }
+
+    /// A site whose copies can be set aside was found to be down.
+    pub(crate) fn report_down(&self, site: SiteId) {
+        match self.role.follows().cloned() {
+            None => self.queue_down_site(site),
+            Some(term) => drop(tokio::spawn(async move {
+                // If nobody hears it, the next who finds it down says so.
+                let _ = term.ask_lead::<()>(&Question::SetAside(site)).await;
+            })),
+        }
+    }
+
+    /// Asks this node's maintenance task to mark the replicas at a site as stale.
+    pub(crate) fn queue_down_site(&self, site: SiteId) {
+        self.down.lock().insert(site);
+        self.wake.notify_one();
+    }
+}
+
+/// Returns the options of maintenance transactions, which yield to clients after a short wait for a lock.
+pub(crate) fn maintenance_options() -> BranchOptions {
+    BranchOptions { lock_timeout: Duration::from_secs(2), ..BranchOptions::default() }
+}

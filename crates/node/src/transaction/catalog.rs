@@ -1,0 +1,163 @@
+//! A transaction's view of the catalog, and the checks that this view is still valid.
+//!
+//! Invariant: a transaction reads a replica only if that replica was serving when the snapshot was taken.
+
+use super::locks::LockSet;
+use super::pending_catalog::Ddl;
+use crate::context::NodeContext;
+use crate::definitions::{Children, Definitions};
+use crate::route::{self, Route};
+use atoll_model::{Error, ErrorKind, Result, SiteId, Table};
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// The catalog that a transaction sees.
+#[derive(Clone)]
+pub(super) struct CatalogState {
+    pub(super) definitions: Arc<Definitions>,
+    /// Uncommitted catalog changes. Set from the moment the transaction holds the catalog lock.
+    pub(super) ddl: Option<Ddl>,
+}
+
+impl CatalogState {
+    /// Undoes the catalog changes made since `savepoint`. Like every lock, the catalog lock stays held.
+    pub(super) fn rollback_to(&mut self, savepoint: &CatalogState, node: &NodeContext) {
+        let undone = self.ddl.take();
+        if let Some(undone) = &undone {
+            undone.forget_created_since(savepoint.ddl.as_ref(), node);
+            self.definitions = savepoint.definitions.clone();
+        }
+        self.ddl = savepoint.ddl.clone().or_else(|| undone.map(|undone| undone.emptied(&self.definitions)));
+    }
+}
+
+/// Reads a transaction's catalog and compares it with the latest committed one.
+pub(super) struct CatalogView<'a> {
+    pub(super) node: &'a NodeContext,
+    pub(super) catalog_state: &'a Mutex<CatalogState>,
+    pub(super) lock_set: &'a LockSet,
+}
+
+impl CatalogView<'_> {
+    pub(super) fn definitions(&self) -> Arc<Definitions> {
+        self.catalog_state.lock().definitions.clone()
+    }
+
+    /// Returns true if the transaction holds the catalog lock.
+    pub(super) fn holds_catalog_lock(&self) -> bool {
+        self.catalog_state.lock().ddl.is_some()
+    }
+
+    /// Whether a definition is still the one in force (under the table's lock, it then stays so).
+    pub(super) fn check_current(&self, table: &Arc<Table>) -> Result<()> {
+        let state = self.catalog_state.lock();
+        // A topic's events are written for its consumers as well.
+        let is_in = |newest: &Definitions| {
+            newest.tables.get(&table.id).is_some_and(|t| Arc::ptr_eq(t, table))
+                && newest.topics.get(&table.id) == state.definitions.topics.get(&table.id)
+        };
+        let current = match &state.ddl {
+            Some(ddl) => is_in(&ddl.current),
+            None => is_in(&self.node.catalog.current.load()),
+        };
+        if current { Ok(()) } else { Err(changed(table)) }
+    }
+
+    /// Makes sure that the children that were looked at are all that there are, and that they were looked for where they lie: their tables may have changed
+    /// since the statement began, and only the parents' rows were locked.
+    pub(super) fn check_children(&self, table: &Table, definitions: &Definitions) -> Result<()> {
+        if self.sees_newest_catalog() {
+            return Ok(());
+        }
+        let newest = self.node.catalog.current.load();
+        let (then, now) = (definitions.children(table), newest.children(table));
+        if then != now {
+            return Err(changed(table));
+        }
+        let tables = then.into_iter().flat_map(Children::tables);
+        tables.filter_map(|id| definitions.tables.get(&id)).try_for_each(|child| self.check_current(child))
+    }
+
+    /// Makes sure, once a snapshot is taken, that what it shows of a copy is what the fragment was then.
+    pub(super) fn check_serves(&self, table: &Arc<Table>, at: usize, site: SiteId) -> Result<()> {
+        self.node.role.check_term()?;
+        self.check_whole(table, at, site)?;
+        if self.is_in_force(table) {
+            return Ok(());
+        }
+        self.check_copy(table, at, |now| !now.is_lost && now.reads.contains(&site))
+    }
+
+    /// Makes sure, once a snapshot is taken, that it shows a whole copy. Of one at another node, the commit makes sure.
+    fn check_whole(&self, table: &Table, at: usize, site: SiteId) -> Result<()> {
+        let Some(fragment) = table.leaderless().and(table.fragments.get(at)) else { return Ok(()) };
+        self.node.replicator()?.check_not_void((fragment.id, site))
+    }
+
+    /// Makes sure that the copy at which a fragment's rows are locked is still the one. The caller holds the table's lock.
+    pub(super) fn check_locks(&self, table: &Arc<Table>, at: usize) -> Result<()> {
+        if self.is_in_force(table) {
+            return Ok(());
+        }
+        let locks = route::of_fragment(table, at)?.locks;
+        self.check_copy(table, at, |now| now.locks == locks)
+    }
+
+    /// Makes sure that no fragment has had other serving copies since the transaction began.
+    pub(super) fn check_unmoved(&self) -> Result<()> {
+        if self.sees_newest_catalog() {
+            return Ok(());
+        }
+        let definitions = self.definitions();
+        for table in definitions.tables.values() {
+            for at in 0..table.fragments.len() {
+                let reads = route::of_fragment(table, at)?.reads;
+                self.check_copy(table, at, |now| now.reads == reads)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn sees_newest_catalog(&self) -> bool {
+        let state = self.catalog_state.lock();
+        // Who changes the catalog is the only one.
+        state.ddl.is_some() || Arc::ptr_eq(&state.definitions, &self.node.catalog.current.load())
+    }
+
+    /// Whether a definition is the newest one. A statement that looks for its rows again has been planned with older ones than the
+    /// transaction sees by then.
+    fn is_in_force(&self, table: &Arc<Table>) -> bool {
+        self.node.catalog.current.load().tables.get(&table.id).is_some_and(|now| Arc::ptr_eq(now, table))
+            // Who changes the catalog is the only one.
+            || self.holds_catalog_lock()
+    }
+
+    /// A fragment that is gone, or was emptied, is read as it was; but not one whose rows may live on in heirs.
+    fn check_copy(&self, table: &Arc<Table>, at: usize, good: impl Fn(Route<'_>) -> bool) -> Result<()> {
+        let newest = self.node.catalog.current.load();
+        let Some(now) = newest.tables.get(&table.id) else { return Ok(()) };
+        let id = table.fragments.get(at).map(|f| f.id);
+        let what = match id.and_then(|id| Route::of(now, now.fragment_position(id)?)).map(good) {
+            Some(false) => format!("copies of table \"{}\" have changed places", table.name),
+            None if now.splitting.generation != table.splitting.generation => {
+                format!("fragments of table \"{}\" were split or merged", table.name)
+            }
+            _ => return Ok(()),
+        };
+        let error = Error::new(ErrorKind::SerializationFailure, format!("{what} since the statement began"))
+            .hint("Run the transaction again.")
+            .table(&table.name);
+        // Who has no table's lock has only read.
+        Err(if self.lock_set.is_empty() { error.before_any_effect() } else { error })
+    }
+}
+
+/// 40001: what a statement went by does not hold any more.
+fn changed(table: &Table) -> Error {
+    Error::new(
+        ErrorKind::SerializationFailure,
+        format!("the definition of table \"{}\" has changed since the statement began", table.name),
+    )
+    .hint("Run the transaction again.")
+    .table(&table.name)
+}

@@ -1,0 +1,312 @@
+//! Constraint checks that a single replica cannot make: uniqueness across fragments, and the existence of parent rows.
+//!
+//! Invariant: the checks run after the rows are written. Each replica has locked its new unique values by then, and
+//! these locks cover the whole table. So if two transactions write the same value to different fragments, one waits
+//! and then sees the other's row.
+
+pub(super) mod deferred;
+
+use super::branches::Branches;
+use super::placement::Placement;
+use crate::context::NodeContext;
+use crate::definitions::Definitions;
+use crate::route;
+use crate::rows::{self, Describe};
+use atoll_model::{ColumnId, Error, ErrorKind, IndexId, Result, Row, SqlType, Table, Value};
+use atoll_ports::site::{Branch, KeyRange, LockMode, Replica, ScanRequest};
+use deferred::DeferredChecks;
+use futures::TryStreamExt;
+use futures::future::join_all;
+use std::sync::Arc;
+
+/// So many values are looked for at once at other participants.
+const LOOKUPS: usize = 256;
+
+/// Values that must be found once, or at least, somewhere else.
+struct Lookup<K> {
+    what: K,
+    at: usize,
+    values: Vec<Value>,
+}
+
+/// A unique order of a table in which equal values may lie in different fragments.
+struct Spanning<'a> {
+    index: Option<IndexId>,
+    name: &'a str,
+    columns: &'a [ColumnId],
+    positions: Vec<usize>,
+}
+
+/// The checks that a batch of writes to one table requires.
+pub(super) struct PendingChecks<'t> {
+    table: &'t Arc<Table>,
+    definitions: &'t Definitions,
+    indexes: Vec<Spanning<'t>>,
+    references: Vec<Reference>,
+    unique_values: Vec<Lookup<usize>>,
+    parent_keys: Vec<Lookup<usize>>,
+}
+
+impl<'t> PendingChecks<'t> {
+    pub(super) fn new(table: &'t Arc<Table>, definitions: &'t Definitions) -> Result<Self> {
+        let (indexes, references) = (spanning(table), parents(table, definitions)?);
+        Ok(PendingChecks { table, definitions, indexes, references, unique_values: vec![], parent_keys: vec![] })
+    }
+
+    /// Adds the checks for a row that is written to the fragment at position `at`.
+    pub(super) fn add(&mut self, old: Option<&Row>, new: &Row, at: usize) {
+        for (what, index) in self.indexes.iter().enumerate() {
+            if let Some(values) = fresh_values(old, new, &index.positions) {
+                self.unique_values.push(Lookup { what, at, values });
+            }
+        }
+        for (what, reference) in self.references.iter().enumerate() {
+            if let Some(values) = fresh_values(old, new, &reference.child_positions) {
+                self.parent_keys.push(Lookup { what, at, values });
+            }
+        }
+    }
+}
+
+/// Runs [`PendingChecks`].
+pub(super) struct ConstraintChecker<'a> {
+    pub(super) node: &'a NodeContext,
+    pub(super) branches: Branches<'a>,
+    pub(super) placement: Placement<'a>,
+    pub(super) deferred: DeferredChecks<'a>,
+}
+
+impl ConstraintChecker<'_> {
+    /// Checks that no new unique value exists in another fragment.
+    pub(super) async fn check_unique(&self, checks: &PendingChecks<'_>) -> Result<()> {
+        self.check_all_elsewhere(checks.table, &checks.indexes, &checks.unique_values).await
+    }
+
+    /// Checks that every new foreign key value has a parent row, and locks that row.
+    pub(super) async fn check_foreign_keys(&self, checks: &PendingChecks<'_>) -> Result<()> {
+        let PendingChecks { table, definitions, references, parent_keys, .. } = checks;
+        for batch in parent_keys.chunks(self.lookups_at_once()) {
+            if let [key] = batch {
+                self.check_parent(table, &references[key.what], key, definitions).await?;
+                continue;
+            }
+            let lookups = batch.iter().map(|key| self.check_parent(table, &references[key.what], key, definitions));
+            // Run every lookup to completion, even after a failure, so that none is cancelled halfway.
+            join_all(lookups).await.into_iter().collect::<Result<()>>()?;
+        }
+        Ok(())
+    }
+
+    /// Makes sure that a row's parent is there, and stays.
+    async fn check_parent(
+        &self,
+        table: &Table,
+        reference: &Reference,
+        lookup: &Lookup<usize>,
+        definitions: &Definitions,
+    ) -> Result<()> {
+        let (parent, order) = (&reference.parent, &reference.order);
+        let values: Vec<Value> = order.permutation.iter().map(|i| lookup.values[*i].clone()).collect();
+        let fragments = if definitions.lie_together(table, reference.key) {
+            vec![lookup.at]
+        } else {
+            self.placement.fragments_of_unique(parent, order.index, &values).await?
+        };
+        let key = &table.foreign_keys[reference.key];
+        let values: Vec<&Value> = values.iter().collect();
+        if !self.deferred.may_come(table, key, parent, &lookup.values, &fragments).await?
+            && self.placement.locked_parent(parent, order.index, &values, fragments.into_iter()).await?.is_some()
+        {
+            return Ok(());
+        }
+        let missing = missing_parent(table, &key.name, &key.columns, &lookup.values, parent);
+        self.deferred.violated(table, key, &lookup.values, missing)
+    }
+
+    /// How many values are looked for at once: many, where that takes a round trip each.
+    fn lookups_at_once(&self) -> usize {
+        if self.node.coordinator.is_alone() { 1 } else { LOOKUPS }
+    }
+
+    /// Makes sure of many values that none is in another fragment than its own.
+    async fn check_all_elsewhere(
+        &self,
+        table: &Arc<Table>,
+        orders: &[Spanning<'_>],
+        values: &[Lookup<usize>],
+    ) -> Result<()> {
+        for some in values.chunks(self.lookups_at_once()) {
+            if let [x] = some {
+                self.check_elsewhere(table, &orders[x.what], x.at, &x.values).await?;
+                continue;
+            }
+            let looks = some.iter().map(|x| self.check_elsewhere(table, &orders[x.what], x.at, &x.values));
+            // Each to its end, also when another fails: none is left half done.
+            join_all(looks).await.into_iter().collect::<Result<()>>()?;
+        }
+        Ok(())
+    }
+
+    /// Makes sure that values that have come to one fragment are in no other.
+    async fn check_elsewhere(
+        &self,
+        table: &Arc<Table>,
+        order: &Spanning<'_>,
+        at: usize,
+        values: &[Value],
+    ) -> Result<()> {
+        for other in (0..table.fragments.len()).filter(|other| *other != at) {
+            let replica = route::first_replica(table, other)?;
+            let branch = self.branches.branch_at(replica.site).await?;
+            if branch.find_unique(&replica, order.index, values, LockMode::Exclusive).await?.is_some() {
+                return Err(Error::new(
+                    ErrorKind::UniqueViolation,
+                    format!("duplicate key value violates unique constraint \"{}\"", order.name),
+                )
+                .detail(format!("Key {} already exists.", table.describe(order.columns, values)))
+                .constraint(order.name)
+                .table(&table.name));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A foreign key of the table being written, ready for look-ups.
+struct Reference {
+    /// Position in `Table::foreign_keys`.
+    key: usize,
+    child_positions: Vec<usize>,
+    parent: Arc<Table>,
+    order: ParentOrder,
+}
+
+fn parents(table: &Table, definitions: &Definitions) -> Result<Vec<Reference>> {
+    let reference = |(at, key): (usize, &atoll_model::ForeignKey)| {
+        let parent = definitions
+            .tables
+            .get(&key.parent)
+            .cloned()
+            .ok_or_else(|| Error::internal(format!("the parent of foreign key \"{}\" is missing", key.name)))?;
+        let order = ParentOrder::of(&parent, &key.parent_columns)?;
+        let child_positions = key.columns.iter().filter_map(|c| table.position(*c)).collect();
+        Ok(Reference { key: at, child_positions, parent, order })
+    };
+    table.foreign_keys.iter().enumerate().map(reference).collect()
+}
+
+fn spanning(table: &Table) -> Vec<Spanning<'_>> {
+    if table.fragments.len() == 1 {
+        return vec![];
+    }
+    let key = table.primary_key.as_ref().map(|name| (None, name.as_str(), table.key.as_slice()));
+    let indexes =
+        table.indexes.iter().filter(|i| i.unique).map(|i| (Some(i.id), i.name.as_str(), i.columns.as_slice()));
+    key.into_iter()
+        .chain(indexes)
+        .filter(|(_, _, columns)| !table.confines_to_fragment(columns))
+        .map(|(index, name, columns)| Spanning {
+            index,
+            name,
+            columns,
+            positions: columns.iter().filter_map(|c| table.position(*c)).collect(),
+        })
+        .collect()
+}
+
+/// The values at some positions of a new row, unless one is NULL or the old row has the same.
+fn fresh_values(old: Option<&Row>, new: &Row, positions: &[usize]) -> Option<Vec<Value>> {
+    if positions.iter().any(|p| new[*p].is_null()) {
+        return None;
+    }
+    if old.is_some_and(|old| positions.iter().all(|p| old[*p].matches(&new[*p]))) {
+        return None;
+    }
+    Some(positions.iter().map(|p| new[*p].clone()).collect())
+}
+
+/// The unique order in which a foreign key's parent is found.
+pub(super) struct ParentOrder {
+    pub(super) index: Option<IndexId>,
+    /// For each column of the order, its position among the foreign key's columns.
+    pub(super) permutation: Vec<usize>,
+}
+
+impl ParentOrder {
+    pub(super) fn of(parent: &Table, columns: &[ColumnId]) -> Result<Self> {
+        let permuted = |order: &[ColumnId]| -> Option<Vec<usize>> {
+            if order.len() != columns.len() {
+                return None;
+            }
+            order.iter().map(|c| columns.iter().position(|x| x == c)).collect()
+        };
+        if !parent.has_hidden_key()
+            && let Some(permutation) = permuted(&parent.key)
+        {
+            return Ok(ParentOrder { index: None, permutation });
+        }
+        parent
+            .indexes
+            .iter()
+            .filter(|i| i.unique)
+            .find_map(|i| permuted(&i.columns).map(|permutation| ParentOrder { index: Some(i.id), permutation }))
+            .ok_or_else(|| Error::internal(format!("table \"{}\" has lost the key of a foreign key", parent.name)))
+    }
+}
+
+/// 23503 for a child without a parent.
+pub(super) fn missing_parent(
+    child: &Table,
+    name: &str,
+    columns: &[ColumnId],
+    values: &[Value],
+    parent: &Table,
+) -> Error {
+    Error::new(
+        ErrorKind::ForeignKeyViolation,
+        format!("insert or update on table \"{}\" violates foreign key constraint \"{name}\"", child.name),
+    )
+    .detail(format!("Key {} is not present in table \"{}\".", child.describe(columns, values), parent.name))
+    .constraint(name)
+    .table(&child.name)
+}
+
+const BATCH: usize = 1024;
+
+/// Keys of the rows of one copy that have these values, through the key or an index where one begins with the columns.
+pub(super) async fn keys(
+    branch: &dyn Branch,
+    replica: &Replica,
+    positions: &[usize],
+    columns: &[ColumnId],
+    values: &[Value],
+) -> Result<Vec<Vec<Value>>> {
+    let table = &replica.table;
+    let prefix = |order: &[ColumnId]| -> Option<Vec<Value>> {
+        let first = order.get(..columns.len())?;
+        first.iter().map(|c| columns.iter().position(|x| x == c).map(|i| values[i].clone())).collect()
+    };
+    let (index, range) = match prefix(&table.key) {
+        Some(values) => (None, KeyRange::prefix(values)),
+        None => table
+            .indexes
+            .iter()
+            .find_map(|i| prefix(&i.columns).map(|values| (Some(i.id), KeyRange::prefix(values))))
+            .unwrap_or((None, KeyRange::ALL)),
+    };
+    let key = table.key_positions();
+    let wanted: Vec<usize> = key.iter().chain(positions).copied().collect();
+    let types: Vec<&SqlType> = wanted.iter().map(|p| &table.columns[*p].ty).collect();
+    let request = ScanRequest { columns: wanted.clone(), index, range, reverse: false, limit: None, batch_size: BATCH };
+    let mut batches = branch.scan(replica, request)?;
+    let mut found = vec![];
+    while let Some(batch) = batches.try_next().await? {
+        for mut row in rows::of_batch(&batch, &types)? {
+            let rest = row.split_off(key.len());
+            if rest.iter().zip(values).all(|(a, b)| a.matches(b)) {
+                found.push(row);
+            }
+        }
+    }
+    Ok(found)
+}

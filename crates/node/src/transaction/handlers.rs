@@ -1,0 +1,223 @@
+//! Constructs the handlers of a [`Txn`]. This file lists which state each handler may use.
+//!
+//! Invariant: a handler owns nothing, so it is cheap to construct and is used for one call.
+
+use super::Txn;
+use super::branches::Branches;
+use super::catalog::CatalogView;
+use super::commit::Committer;
+use super::constraints::ConstraintChecker;
+use super::constraints::deferred::DeferredChecks;
+use super::leaderless::LeaderlessAccess;
+use super::locks::Locker;
+use super::placement::Placement;
+use super::reader::Reader;
+use super::row_locks::RowLocker;
+use super::schema::SchemaChange;
+use super::schema::adopt::Adoption;
+use super::schema::groups::GroupChange;
+use super::schema::replica_sync::ReplicaSync;
+use super::schema::storage::StorageChange;
+use super::snapshots::Snapshots;
+use super::statement::Statements;
+use super::target_fill::TargetFiller;
+use super::usage::Usage;
+use super::write::Writer;
+use super::write::backfill::BackfillWriter;
+use super::write::repartition::TargetWriter;
+
+impl Txn {
+    pub(super) fn catalog_view(&self) -> CatalogView<'_> {
+        CatalogView { node: &self.node, catalog_state: &self.catalog_state, lock_set: &self.lock_set }
+    }
+
+    pub(super) fn locks(&self) -> Locker<'_> {
+        Locker {
+            node: &self.node,
+            id: self.id,
+            options: &self.options,
+            catalog_state: &self.catalog_state,
+            lock_set: &self.lock_set,
+            branches: self.branches(),
+        }
+    }
+
+    pub(crate) fn branches(&self) -> Branches<'_> {
+        Branches {
+            node: &self.node,
+            options: &self.options,
+            branch_set: &self.branch_set,
+            lock_set: &self.lock_set,
+            snapshot_state: &self.snapshot_state,
+            catalog: self.catalog_view(),
+        }
+    }
+
+    pub(crate) fn snapshots(&self) -> Snapshots<'_> {
+        Snapshots {
+            node: &self.node,
+            options: &self.options,
+            branch_set: &self.branch_set,
+            snapshot_state: &self.snapshot_state,
+            branches: self.branches(),
+            leaderless: self.leaderless(),
+        }
+    }
+
+    pub(super) fn usage(&self) -> Usage<'_> {
+        Usage { node: &self.node, usage_log: &self.usage_log }
+    }
+
+    pub(super) fn reader(&self) -> Reader<'_> {
+        Reader {
+            txn: &self.this,
+            node: &self.node,
+            options: &self.options,
+            choices: &self.choices,
+            leaderless_state: &self.leaderless_state,
+            catalog: self.catalog_view(),
+            branches: self.branches(),
+            snapshots: self.snapshots(),
+            usage: self.usage(),
+            leaderless: self.leaderless(),
+        }
+    }
+
+    pub(super) fn leaderless(&self) -> LeaderlessAccess<'_> {
+        LeaderlessAccess {
+            node: &self.node,
+            options: &self.options,
+            leaderless_state: &self.leaderless_state,
+            catch_up_lock: &self.catch_up_lock,
+            branches: self.branches(),
+            usage: self.usage(),
+        }
+    }
+
+    pub(super) fn row_locks(&self) -> RowLocker<'_> {
+        RowLocker {
+            node: &self.node,
+            id: self.id,
+            branches: self.branches(),
+            leaderless: self.leaderless(),
+            placement: self.placement(),
+        }
+    }
+
+    pub(super) fn placement(&self) -> Placement<'_> {
+        Placement { parent_cache: &self.parent_cache, catalog: self.catalog_view(), branches: self.branches() }
+    }
+
+    pub(super) fn deferred(&self) -> DeferredChecks<'_> {
+        DeferredChecks {
+            deferred_state: &self.deferred_state,
+            catalog: self.catalog_view(),
+            branches: self.branches(),
+            placement: self.placement(),
+            statements: self.statements(),
+        }
+    }
+
+    pub(super) fn constraints(&self) -> ConstraintChecker<'_> {
+        ConstraintChecker {
+            node: &self.node,
+            branches: self.branches(),
+            placement: self.placement(),
+            deferred: self.deferred(),
+        }
+    }
+
+    pub(super) fn writer(&self) -> Writer<'_> {
+        Writer {
+            node: &self.node,
+            options: &self.options,
+            parent_cache: &self.parent_cache,
+            outgoing: &self.outgoing,
+            has_events: &self.has_events,
+            catalog: self.catalog_view(),
+            locks: self.locks(),
+            branches: self.branches(),
+            usage: self.usage(),
+            leaderless: self.leaderless(),
+            row_locks: self.row_locks(),
+            placement: self.placement(),
+            deferred: self.deferred(),
+            constraints: self.constraints(),
+            backfill: self.backfill(),
+            targets: self.targets(),
+        }
+    }
+
+    pub(crate) fn backfill(&self) -> BackfillWriter<'_> {
+        BackfillWriter { node: &self.node, options: &self.options, branches: self.branches() }
+    }
+
+    pub(super) fn targets(&self) -> TargetWriter<'_> {
+        TargetWriter { node: &self.node, branches: self.branches(), backfill: self.backfill() }
+    }
+
+    pub(crate) fn target_fill(&self) -> TargetFiller<'_> {
+        TargetFiller {
+            node: &self.node,
+            branches: self.branches(),
+            snapshots: self.snapshots(),
+            placement: self.placement(),
+            targets: self.targets(),
+        }
+    }
+
+    pub(super) fn schema(&self) -> SchemaChange<'_> {
+        SchemaChange {
+            node: &self.node,
+            options: &self.options,
+            catalog_state: &self.catalog_state,
+            parent_cache: &self.parent_cache,
+            locks: self.locks(),
+            storage: self.storage(),
+            adoption: self.adoption(),
+            groups: self.groups(),
+            replica_sync: self.replica_sync(),
+        }
+    }
+
+    pub(crate) fn storage(&self) -> StorageChange<'_> {
+        StorageChange { node: &self.node, branches: self.branches() }
+    }
+
+    pub(super) fn adoption(&self) -> Adoption<'_> {
+        Adoption { branches: self.branches(), usage: self.usage(), storage: self.storage() }
+    }
+
+    pub(super) fn groups(&self) -> GroupChange<'_> {
+        GroupChange { node: &self.node, options: &self.options, catalog: self.catalog_view() }
+    }
+
+    pub(crate) fn replica_sync(&self) -> ReplicaSync<'_> {
+        ReplicaSync { node: &self.node, locks: self.locks() }
+    }
+
+    pub(super) fn statements(&self) -> Statements<'_> {
+        Statements {
+            node: &self.node,
+            options: &self.options,
+            catalog_state: &self.catalog_state,
+            branch_set: &self.branch_set,
+            snapshot_state: &self.snapshot_state,
+            choices: &self.choices,
+            leaderless_state: &self.leaderless_state,
+            branches: self.branches(),
+            usage: self.usage(),
+        }
+    }
+
+    pub(super) fn committer(&self) -> Committer<'_> {
+        Committer {
+            owner: self,
+            node: &self.node,
+            id: self.id,
+            options: &self.options,
+            catalog: self.catalog_view(),
+            usage: self.usage(),
+        }
+    }
+}

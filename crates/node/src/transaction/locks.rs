@@ -1,0 +1,142 @@
+//! A transaction's table locks and its catalog lock, on this node and across the cluster.
+//!
+//! Invariant: the cluster-wide lock is taken before the local one, and both are held until the transaction ends.
+
+use super::branches::Branches;
+use super::catalog::CatalogState;
+use super::pending_catalog::Ddl;
+use crate::admission::HURRY;
+use crate::context::NodeContext;
+use crate::gates::{Held, Request};
+use crate::term::{self, Resource};
+use atoll_model::{Error, ErrorKind, RelationId, Result};
+use atoll_ports::cluster::TableLock;
+use atoll_ports::site::{BranchOptions, Isolation};
+use atoll_protocol::locks::Mode;
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// The locks that a transaction holds or waits for.
+#[derive(Default)]
+pub(super) struct LockSet {
+    /// Table locks on this node.
+    held: Mutex<Vec<Held>>,
+    /// The corresponding cluster-wide locks.
+    shared: Mutex<Vec<term::Guard>>,
+    /// The cluster-wide lock that the transaction is waiting for.
+    wants: Mutex<Option<term::Lock>>,
+}
+
+impl LockSet {
+    /// Returns true if no table is locked.
+    pub(super) fn is_empty(&self) -> bool {
+        self.held.lock().is_empty()
+    }
+
+    /// Returns the cluster-wide table locks that are held, and the lock that is awaited.
+    pub(super) fn cluster_locks(&self) -> (Vec<term::Lock>, Option<term::Lock>) {
+        let held = self.shared.lock().iter().map(term::Guard::lock).collect();
+        (held, *self.wants.lock())
+    }
+
+    pub(super) fn release(&self) {
+        self.held.lock().clear();
+        self.shared.lock().clear();
+    }
+}
+
+/// Acquires table locks and the catalog lock, with deadlock detection.
+pub(super) struct Locker<'a> {
+    pub(super) node: &'a NodeContext,
+    pub(super) id: u64,
+    pub(super) options: &'a BranchOptions,
+    pub(super) catalog_state: &'a Mutex<CatalogState>,
+    pub(super) lock_set: &'a LockSet,
+    pub(super) branches: Branches<'a>,
+}
+
+impl Locker<'_> {
+    /// Takes the right to change the catalog, to the end.
+    pub(super) async fn lock_catalog(&self) -> Result<()> {
+        self.ddl().await.map(|_| ())
+    }
+
+    /// The transaction's overlay, begun if there is none.
+    pub(super) async fn ddl(&self) -> Result<Ddl> {
+        if let Some(ddl) = self.catalog_state.lock().ddl.clone() {
+            return Ok(ddl);
+        }
+        // Tables at databases may be concerned, or none: idle transactions there hold no change up.
+        self.branches.admit(HURRY, true).await?;
+        let deadlocked = || self.node.deadlocks().waits_for_itself(self.id);
+        let request = Request { owner: self.id, timeout: self.options.lock_timeout, deadlocked: &deadlocked };
+        let right = self.waiting_for(Resource::Catalog, Mode::Exclusive, self.node.catalog.lock());
+        let taking = async { self.node.gates.lock_catalog(right, &request).await? };
+        let lock = self.node.deadlocks().watched(self.id, taking).await?;
+        let base = self.node.catalog.current.load_full();
+        let mut state = self.catalog_state.lock();
+        if self.options.isolation != Isolation::ReadCommitted && !Arc::ptr_eq(&state.definitions, &base) {
+            return Err(Error::new(
+                ErrorKind::SerializationFailure,
+                "could not serialize access: the catalog has changed since the transaction began",
+            )
+            .hint("The transaction might succeed if retried."));
+        }
+        let ddl = Ddl::new(base.clone(), lock);
+        *state = CatalogState { definitions: base, ddl: Some(ddl.clone()) };
+        Ok(ddl)
+    }
+
+    /// Takes a table's lock unless it is held.
+    pub(super) async fn hold(&self, table: RelationId, lock: TableLock) -> Result<()> {
+        let held = self.lock_set.held.lock().iter().find(|h| h.table == table).map(|h| h.lock);
+        if matches!((held, lock), (Some(TableLock::Exclusive), _) | (Some(TableLock::Write), TableLock::Write)) {
+            return Ok(());
+        }
+        self.branches.admit_for(table).await?;
+        let taking = async {
+            self.share(table, lock).await?;
+            let deadlocked = || self.node.deadlocks().waits_for_itself(self.id);
+            let request = Request { owner: self.id, timeout: self.options.lock_timeout, deadlocked: &deadlocked };
+            if held.is_some() {
+                return self.node.gates.upgrade(&self.lock_set.held, table, &request).await;
+            }
+            let lock = self.node.gates.lock(table, lock, &request).await?;
+            let mut held = self.lock_set.held.lock();
+            // Another task of the statement may have taken it meanwhile: one is enough.
+            if !held.iter().any(|h| h.table == table) {
+                held.push(lock);
+            }
+            Ok(())
+        };
+        self.node.deadlocks().watched(self.id, taking).await
+    }
+
+    /// Has this node take what it needs of a table's lock from the others.
+    async fn share(&self, table: RelationId, lock: TableLock) -> Result<()> {
+        let Some(term) = &self.node.role.term else { return Ok(()) };
+        let mode = match lock {
+            TableLock::Write => Mode::Shared,
+            TableLock::Exclusive => Mode::Exclusive,
+        };
+        let resource = Resource::Table(table);
+        let taking = term.lock(resource, mode, self.options.lock_timeout);
+        let guard = self.waiting_for(resource, mode, taking).await?;
+        self.lock_set.shared.lock().push(guard);
+        Ok(())
+    }
+
+    /// Shows other nodes, while something is being taken, that the transaction waits for a lock between them.
+    async fn waiting_for<T>(&self, resource: Resource, mode: Mode, taking: impl Future<Output = T>) -> T {
+        /// Takes that back, however the waiting ends.
+        struct Shown<'a>(&'a LockSet);
+        impl Drop for Shown<'_> {
+            fn drop(&mut self) {
+                *self.0.wants.lock() = None;
+            }
+        }
+        let _shown = Shown(self.lock_set);
+        *self.lock_set.wants.lock() = Some((resource, mode));
+        taking.await
+    }
+}

@@ -1,0 +1,123 @@
+//! Uncommitted catalog changes: an overlay on the committed catalog that the commit stores and publishes.
+//!
+//! Invariant: the overlay holds the catalog lock, so it is always based on the latest committed catalog.
+
+use crate::catalog::CatalogRight;
+use crate::context::NodeContext;
+use crate::definitions::Definitions;
+use crate::groups::log_fragment;
+use crate::persist::{self, CATALOG, PURGES, Purge};
+use crate::publish;
+use atoll_model::{Catalog, Fragment, Result};
+use atoll_ports::site::Branch;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Uncommitted changes of the catalog.
+#[derive(Clone)]
+pub(super) struct Ddl {
+    /// The committed catalog beneath.
+    base: Arc<Definitions>,
+    pub(super) current: Arc<Definitions>,
+    /// The DDL lock, shared by the savepoints' copies.
+    _lock: Arc<CatalogRight>,
+}
+
+impl Ddl {
+    /// Starts an overlay without changes.
+    pub(super) fn new(base: Arc<Definitions>, lock: CatalogRight) -> Self {
+        Ddl { current: base.clone(), base, _lock: Arc::new(lock) }
+    }
+
+    pub(super) fn has_changes(&self) -> bool {
+        self.current.version != self.base.version
+    }
+
+    /// The lock alone, after all changes were undone.
+    pub(super) fn emptied(self, definitions: &Arc<Definitions>) -> Self {
+        Ddl { current: definitions.clone(), ..self }
+    }
+
+    /// Puts the new catalog, what is to be purged, and positions of new sequences into the committing branch.
+    pub(super) async fn write(&self, node: &NodeContext, branch: &dyn Branch) -> Result<Vec<Purge>> {
+        let catalog = &self.current.catalog;
+        persist::write(branch, CATALOG, catalog.written_format(), &**catalog)?;
+        let kept: BTreeSet<Purge> = copies(&self.current).collect();
+        let mut dropped: Vec<Purge> = copies(&self.base).filter(|copy| !kept.contains(copy)).collect();
+        dropped.extend(purges_at_members(node, &self.base, catalog, &dropped));
+        for group in self.base.groups().filter(|group| !catalog.is_group(group.id)) {
+            persist::remove(branch, &persist::group(group.id))?;
+        }
+        if !dropped.is_empty() {
+            // The branch's snapshot may be older than the last change of the list; whoever changed it held the DDL lock.
+            let newest = node.home.branch().await?;
+            let mut list = persist::purges(&*newest)?;
+            newest.rollback();
+            list.extend(&dropped);
+            persist::write(branch, PURGES, persist::PURGES_FORMAT, &list)?;
+        }
+        for (id, sequence) in &self.current.sequences {
+            if !self.base.sequences.contains_key(id) {
+                // Another node's leases are its own.
+                let keeps = node.role.term.as_ref().is_none_or(|term| term.leads());
+                node.sequences.write_created(sequence, branch, keeps).await?;
+            }
+        }
+        for id in self.base.sequences.keys().filter(|id| !self.current.sequences.contains_key(id)) {
+            persist::remove(branch, &persist::sequence(*id))?;
+        }
+        Ok(dropped)
+    }
+
+    /// Makes the committed catalog visible to all.
+    pub(super) async fn publish(&self, node: &NodeContext, dropped: Vec<Purge>) {
+        for id in self.current.sequences.keys().filter(|id| !self.base.sequences.contains_key(id)) {
+            match &node.role.term {
+                Some(term) if !term.leads() => node.sequences.forget(*id),
+                _ => node.sequences.committed(*id).await,
+            }
+        }
+        for id in self.base.sequences.keys().filter(|id| !self.current.sequences.contains_key(id)) {
+            node.sequences.forget(*id);
+        }
+        publish::committed(node, self.current.clone(), dropped.clone());
+        node.catalog.broadcast(&self.current, dropped).await;
+    }
+
+    /// Forgets sequences whose creation is undone.
+    pub(super) fn forget_created(&self, node: &NodeContext) {
+        self.forget_created_since(None, node);
+    }
+
+    pub(super) fn forget_created_since(&self, before: Option<&Ddl>, node: &NodeContext) {
+        let kept = before.map_or(&self.base, |b| &b.current);
+        for id in self.current.sequences.keys() {
+            if !kept.sequences.contains_key(id) && !self.base.sequences.contains_key(id) {
+                node.sequences.forget(*id);
+            }
+        }
+    }
+}
+
+/// All copies of all fragments that Atoll has made: what it has adopted, it never purges. Of those, a replica group still has to forget that it has them.
+pub(super) fn copies(catalog: &Catalog) -> impl Iterator<Item = Purge> {
+    let made = move |f: &Fragment| {
+        let (id, sites) = (f.id, f.copies().filter(|site| !f.adopted.contains_key(site) || catalog.is_group(*site)));
+        sites.map(|site| (site, id)).collect::<Vec<_>>()
+    };
+    catalog.tables.values().flat_map(move |t| t.fragments.iter().chain(t.heirs()).flat_map(made))
+}
+
+/// What is to be purged at the members of groups that are dropped, and so purge nothing any more: their logs, and their share of `dropped` and of earlier purges.
+fn purges_at_members(node: &NodeContext, before: &Catalog, next: &Catalog, dropped: &[Purge]) -> Vec<Purge> {
+    let earlier: Vec<Purge> = node.catalog.purges.lock().iter().map(|pending| pending.purge).collect();
+    let mut purges = vec![];
+    for group in before.groups().filter(|group| !next.is_group(group.id)) {
+        let fragments =
+            earlier.iter().chain(dropped).filter(|(site, _)| *site == group.id).map(|(_, fragment)| *fragment);
+        for fragment in fragments.chain([log_fragment(group.id)]) {
+            purges.extend(before.stored_at(group.id).into_iter().map(|member| (member, fragment)));
+        }
+    }
+    purges
+}

@@ -1,0 +1,258 @@
+//! The interfaces through which the query layer and the rest of the node use a [`Txn`].
+//!
+//! Invariant: every call that can wait for a lock runs under the deadlock detector.
+
+use super::branches::{BranchList, ended};
+use super::pending_catalog::Ddl;
+use super::{Savepoint, Txn};
+use crate::active::ActiveTransaction;
+use crate::term::{self, Resource};
+use crate::time::wall_clock;
+use atoll_macros::dyn_async;
+use atoll_model::{
+    Catalog, CatalogCommand, CatalogVersion, Error, IndexId, Result, Row, SiteId, Table, Timestamp, Value,
+};
+use atoll_ports::cluster::{FragmentRef, TableLock, Transaction, TransactionInfo, TransactionState, Use, Version};
+use atoll_ports::leaderless::SessionClock;
+use atoll_ports::query::{SiteExpr, SiteQuery};
+use atoll_ports::session::BatchStream;
+use atoll_ports::site::{BranchOptions, LockMode, LockWait, LockedRow, RowChange, ScanRequest};
+use atoll_protocol::locks::Mode;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+#[dyn_async]
+impl Transaction for Txn {
+    fn id(&self) -> u64 {
+        self.id
+    }
+
+    fn options(&self) -> BranchOptions {
+        self.options
+    }
+
+    fn catalog(&self) -> Arc<Catalog> {
+        self.catalog_state.lock().definitions.catalog.clone()
+    }
+
+    fn reads_once(&self) {
+        self.branch_set.set_single_read();
+    }
+
+    fn belongs_to(&self, session: &Arc<SessionClock>, request: Option<&str>) {
+        self.leaderless_state.lock().belongs_to(session, request);
+    }
+
+    async fn begin_statement(&self) -> Result<()> {
+        self.statements().begin().await
+    }
+
+    async fn apply(&self, command: CatalogCommand) -> Result<()> {
+        self.schema().change_catalog(command).await
+    }
+
+    async fn lock_definitions(&self, tables: &[Arc<Table>]) -> Result<()> {
+        self.locks().lock_catalog().await?;
+        for table in tables {
+            self.locks().hold(table.id, TableLock::Exclusive).await?;
+            self.replica_sync().settle(table, None).await?;
+        }
+        self.statements().begin().await
+    }
+
+    async fn lock_table(&self, table: &Arc<Table>, lock: TableLock) -> Result<()> {
+        self.locks().hold(table.id, lock).await?;
+        self.catalog_view().check_current(table).map_err(Error::before_any_effect)
+    }
+
+    async fn get(&self, fragment: &FragmentRef, key: &[Value]) -> Result<Option<Row>> {
+        self.reader().get(fragment, key).await
+    }
+
+    async fn get_alone(&self, fragment: &FragmentRef, key: &[Value], wanted: &[usize]) -> Result<Option<Row>> {
+        self.reader().get_alone(fragment, key, wanted).await
+    }
+
+    fn scan(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<(SiteId, BatchStream)> {
+        self.reader().scan_copy(fragment, request)
+    }
+
+    fn query(&self, site: SiteId, query: SiteQuery) -> Result<BatchStream> {
+        self.reader().query_copies(site, query)
+    }
+
+    fn site_for_read(&self, fragment: &FragmentRef) -> SiteId {
+        let site = self.reader().choose(&fragment.table, fragment.at).unwrap_or(SiteId(0));
+        self.snapshots().announce(site);
+        site
+    }
+
+    fn take_uses(&self) -> Vec<Use> {
+        self.usage().take_used_replicas()
+    }
+
+    fn note_reads(&self) {
+        self.usage().start_recording();
+    }
+
+    fn noted_reads(&self) -> Vec<FragmentRef> {
+        self.usage().recorded_fragments()
+    }
+
+    async fn versions(&self, fragments: &[FragmentRef]) -> Result<Option<Vec<Version>>> {
+        self.reader().versions_of(fragments).await
+    }
+
+    async fn lock(
+        &self,
+        fragment: &FragmentRef,
+        keys: &[Vec<Value>],
+        mode: LockMode,
+        wait: LockWait,
+    ) -> Result<Vec<LockedRow>> {
+        // The locks are good for as long as no other copy takes the place of the one that they are at.
+        self.locks().hold(fragment.table.id, TableLock::Write).await?;
+        self.catalog_view().check_locks(&fragment.table, fragment.at)?;
+        self.node
+            .deadlocks()
+            .watched(self.id, self.row_locks().lock_rows(&fragment.table, fragment.at, keys, mode, wait))
+            .await
+    }
+
+    async fn find_unique(
+        &self,
+        table: &Arc<Table>,
+        index: Option<IndexId>,
+        values: &[Value],
+    ) -> Result<Option<(usize, Row)>> {
+        self.row_locks().find_unique(table, index, values).await
+    }
+
+    async fn place(&self, table: &Arc<Table>, row: &[Value]) -> Result<usize> {
+        self.placement().place_seen(table, row).await
+    }
+
+    async fn write(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()> {
+        self.node.deadlocks().watched(self.id, self.writer().write_rows(table, changes)).await
+    }
+
+    fn lost_copy(&self) -> Option<SiteId> {
+        self.branch_set.failed_site()
+    }
+
+    async fn update_row(
+        &self,
+        fragment: &FragmentRef,
+        key: &[Value],
+        set: &[(usize, SiteExpr)],
+    ) -> Result<Option<bool>> {
+        self.node.deadlocks().watched(self.id, self.writer().update_at_site(fragment, key, set)).await
+    }
+
+    fn savepoint(&self) -> u64 {
+        self.branch_set.savepoint();
+        let savepoint = Savepoint {
+            deferred: self.deferred_state.lock().mark(),
+            outgoing: self.outgoing.lock().mark(),
+            catalog: self.catalog_state.lock().clone(),
+        };
+        let mut savepoints = self.savepoints.lock();
+        savepoints.push(savepoint);
+        savepoints.len() as u64 - 1
+    }
+
+    fn rollback_to(&self, savepoint: u64) {
+        self.parent_cache.lock().clear();
+        self.leaderless().forget_due();
+        let at = savepoint as usize;
+        self.branch_set.rollback_to(at);
+        let mut savepoints = self.savepoints.lock();
+        savepoints.truncate(at + 1);
+        let Some(savepoint) = savepoints.get(at) else { return };
+        self.deferred_state.lock().return_to(savepoint.deferred.clone());
+        self.outgoing.lock().return_to(savepoint.outgoing);
+        self.catalog_state.lock().rollback_to(&savepoint.catalog, &self.node);
+    }
+
+    fn has_writes(&self) -> bool {
+        self.catalog_state.lock().ddl.as_ref().is_some_and(Ddl::has_changes) || self.branch_set.has_writes()
+    }
+
+    fn take_outgoing(&self) -> Option<(Arc<Table>, Vec<Row>)> {
+        self.outgoing.lock().take()
+    }
+
+    fn has_events(&self) -> bool {
+        self.has_events.load(Ordering::Relaxed)
+    }
+
+    async fn set_constraints(&self, names: Option<&[String]>, deferred: bool) -> Result<()> {
+        self.node.deadlocks().watched(self.id, self.deferred().set_deferred(names, deferred)).await
+    }
+
+    async fn commit(&self) -> Result<Timestamp> {
+        if self.take_outgoing().is_some() {
+            self.rollback();
+            return Err(Error::internal("events for a broker were not sent"));
+        }
+        if let Err(error) = self
+            .node
+            .deadlocks()
+            .watched(self.id, self.deferred().check_all_deferred())
+            .await
+            .and(self.leaderless().check_write_quorums())
+        {
+            self.rollback();
+            return Err(error);
+        }
+        let (branches, ddl) = self.finish().ok_or_else(ended)?;
+        let wrote = ddl.as_ref().is_some_and(Ddl::has_changes) || branches.iter().any(|(_, b)| b.has_writes());
+        let timestamp = self.committer().commit_branches(branches, ddl).await?;
+        self.leaderless().acknowledge(wrote).await.map(|()| timestamp)
+    }
+
+    fn rollback(&self) {
+        let Some((branches, ddl)) = self.finish() else { return };
+        for (_, branch) in branches {
+            branch.rollback();
+        }
+        self.release(ddl);
+    }
+}
+
+impl ActiveTransaction for Txn {
+    fn number(&self) -> u64 {
+        self.id
+    }
+
+    fn open_branches(&self) -> BranchList {
+        self.branch_set.all()
+    }
+
+    fn cluster_locks(&self) -> (Vec<term::Lock>, Option<term::Lock>) {
+        let (mut held, awaited) = self.lock_set.cluster_locks();
+        if self.catalog_view().holds_catalog_lock() {
+            held.push((Resource::Catalog, Mode::Exclusive));
+        }
+        (held, awaited)
+    }
+
+    fn catalog_version(&self) -> CatalogVersion {
+        self.catalog_state.lock().definitions.version
+    }
+
+    fn info(&self) -> TransactionInfo {
+        let age = i64::try_from(self.began.elapsed().as_micros()).unwrap_or(i64::MAX);
+        let participants = self.branch_set.all().iter().map(|(p, _)| self.node.coordinator.name_of(*p)).collect();
+        TransactionInfo {
+            id: Some(self.id),
+            name: None,
+            state: TransactionState::Active,
+            participants,
+            pending: vec![],
+            began: Some(wall_clock().saturating_sub(age)),
+            isolation: Some(self.options.isolation),
+            has_writes: self.has_writes(),
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! The read path: chooses a replica of each fragment and reads it in the transaction's snapshot.
+//!
+//! Invariant: a statement reads the same replica of a fragment throughout.
+
+use super::Txn;
+use super::branches::{Branches, ended};
+use super::catalog::CatalogView;
+use super::leaderless::{Leaderless, LeaderlessAccess};
+use super::snapshots::Snapshots;
+use super::usage::Usage;
+use crate::context::NodeContext;
+use crate::route::{self, Route, no_fragment};
+use crate::sites::OpenSite;
+use atoll_model::{FragmentId, Result, Row, SiteEngine, SiteId, Table, Value};
+use atoll_ports::cluster::{FragmentRef, Version};
+use atoll_ports::query::SiteQuery;
+use atoll_ports::session::BatchStream;
+use atoll_ports::site::{Branch, BranchOptions, Isolation, ReadConsistency, Replica, ScanRequest, Site};
+use futures::future::try_join_all;
+use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+
+/// The replica that the current statement reads, for each replicated fragment.
+pub(super) type ReplicaChoices = Mutex<Vec<(FragmentId, SiteId)>>;
+
+/// Serves lookups, scans and site queries.
+pub(super) struct Reader<'a> {
+    pub(super) txn: &'a Weak<Txn>,
+    pub(super) node: &'a NodeContext,
+    pub(super) options: &'a BranchOptions,
+    pub(super) choices: &'a ReplicaChoices,
+    pub(super) leaderless_state: &'a Mutex<Leaderless>,
+    pub(super) catalog: CatalogView<'a>,
+    pub(super) branches: Branches<'a>,
+    pub(super) snapshots: Snapshots<'a>,
+    pub(super) usage: Usage<'a>,
+    pub(super) leaderless: LeaderlessAccess<'a>,
+}
+
+impl Reader<'_> {
+    pub(super) async fn get(&self, fragment: &FragmentRef, key: &[Value]) -> Result<Option<Row>> {
+        self.record_read(fragment);
+        self.node.meters.count_key(&fragment.table, fragment.at, key);
+        let replica = self.replica_for_read(fragment)?;
+        let branch = self.snapshots.branch_for_read(replica.site).await?;
+        self.catalog.check_serves(&fragment.table, fragment.at, replica.site)?;
+        self.branches.noting_loss(replica.site, branch.get(&replica, key).await)
+    }
+
+    pub(super) async fn get_alone(
+        &self,
+        fragment: &FragmentRef,
+        key: &[Value],
+        wanted: &[usize],
+    ) -> Result<Option<Row>> {
+        self.record_read(fragment);
+        // The version of what is read is told of the transaction's snapshot, but for databases.
+        let may_be_outside = !self.usage.is_recording() || self.node.role.term.is_none();
+        if may_be_outside && let Some((site, replica)) = self.site_to_read(fragment)? {
+            self.node.meters.count_key(&fragment.table, fragment.at, key);
+            let row =
+                self.branches.noting_loss(replica.site, self.read_committed(&*site, &replica, key, wanted).await)?;
+            self.catalog.check_serves(&fragment.table, fragment.at, replica.site)?;
+            return Ok(row);
+        }
+        self.get(fragment, key).await
+    }
+
+    /// The copy of a fragment to read, the same one throughout a statement.
+    pub(super) fn choose(&self, table: &Table, at: usize) -> Option<SiteId> {
+        if table.leaderless().is_some() {
+            return self.leaderless.working_copy(table, at);
+        }
+        let (fragment, reads) = (table.fragments.get(at)?, Route::of(table, at)?.reads);
+        if let [only] = reads {
+            return Some(*only);
+        }
+        let mut choices = self.choices.lock();
+        if let Some((_, site)) = choices.iter().find(|(f, _)| *f == fragment.id) {
+            return Some(*site);
+        }
+        let serving = self.node.sites.reachable(reads);
+        // Where the statement reads copies already, it can be joined.
+        let beside = serving.iter().find(|site| choices.iter().any(|(_, chosen)| chosen == *site)).copied();
+        // Of different copies, the same states have different numbers.
+        let notes = self.usage.is_recording();
+        let same = || serving.get(fragment.id.0 as usize % serving.len().max(1)).copied().filter(|_| notes);
+        let site = beside.or_else(same).or_else(|| self.node.sites.balanced(table, &serving))?;
+        choices.push((fragment.id, site));
+        Some(site)
+    }
+
+    fn replica_for_read(&self, fragment: &FragmentRef) -> Result<Replica> {
+        let site =
+            self.choose(&fragment.table, fragment.at).ok_or_else(|| no_fragment(&fragment.table, fragment.at))?;
+        route::replica(&fragment.table, fragment.at, site)
+    }
+
+    pub(super) fn scan_copy(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<(SiteId, BatchStream)> {
+        self.record_read(fragment);
+        self.node.meters.count_scan(&fragment.table, fragment.at, Some(&request));
+        let replica = self.replica_for_read(fragment)?;
+        let site = replica.site;
+        let open = self.node.sites.get(site)?;
+        let (table, at) = (fragment.table.clone(), fragment.at);
+        let serves = move |catalog: &CatalogView<'_>| catalog.check_serves(&table, at, site);
+        let batches = self.read_at(&open, serves, move |branch| branch.scan(&replica, request))?;
+        if fragment.table.fragments[fragment.at].replicas.len() == 1 && open.site.engine() != SiteEngine::Quorum {
+            return Ok((site, batches));
+        }
+        Ok((site, self.followed(&open, batches)))
+    }
+
+    /// A query that a site answers.
+    pub(super) fn query_copies(&self, site: SiteId, query: SiteQuery) -> Result<BatchStream> {
+        let open = self.node.sites.get(site)?;
+        let read: Vec<(Arc<Table>, usize)> = query
+            .sources
+            .iter()
+            .flat_map(|source| source.fragments().map(|id| (&source.replica.table, id)))
+            .filter_map(|(table, id)| Some((table.clone(), table.fragments.iter().position(|f| f.id == id)?)))
+            .collect();
+        for (table, at) in &read {
+            table.check_not_lost(&table.fragments[*at])?;
+            self.record_read(&FragmentRef { table: table.clone(), at: *at });
+            self.node.meters.count_scan(table, *at, None);
+        }
+        let serves = move |catalog: &CatalogView<'_>| {
+            read.iter().try_for_each(|(table, at)| catalog.check_serves(table, *at, site))
+        };
+        let batches = self.read_at(&open, serves, move |branch| branch.query(query))?;
+        Ok(self.followed(&open, batches))
+    }
+
+    /// What a site reads where others may have copies too: counted while it is under way, and told of like any other outcome if the site is lost meanwhile.
+    fn followed(&self, open: &OpenSite, batches: BatchStream) -> BatchStream {
+        let (this, site, reading) = (self.txn.clone(), open.site.id(), Reading::start(open.scans.clone()));
+        let told = move |batch: Result<_>| {
+            let _ = &reading;
+            if batch.is_err()
+                && let Some(txn) = this.upgrade()
+            {
+                txn.branches().noting_loss(site, batch)
+            } else {
+                batch
+            }
+        };
+        batches.map(told).boxed()
+    }
+
+    /// Reads in the branch of a site, which is begun for it where this is the first touch of the participant.
+    fn read_at(
+        &self,
+        open: &OpenSite,
+        serves: impl FnOnce(&CatalogView<'_>) -> Result<()> + Send + 'static,
+        read: impl FnOnce(&dyn Branch) -> Result<BatchStream> + Send + 'static,
+    ) -> Result<BatchStream> {
+        let may_read = self.leaderless_state.lock().may_read();
+        if let Some(branch) = self.snapshots.ready_branch(open.site.participant())?.filter(|_| may_read) {
+            serves(&self.catalog)?;
+            return read(&*branch);
+        }
+        let (this, site) = (self.txn.upgrade().ok_or_else(ended)?, open.site.id());
+        let opened = async move {
+            let branch = this.snapshots().branch_for_read(site).await?;
+            serves(&this.catalog_view())?;
+            read(&*branch)
+        };
+        Ok(stream::once(opened).try_flatten().boxed())
+    }
+
+    /// The site to ask for a committed row outside of the transaction, where that is the answer within it: in `ReadCommitted`, where it has
+    /// done nothing yet. To the node's own participant a transaction costs nothing.
+    fn site_to_read(&self, fragment: &FragmentRef) -> Result<Option<(Arc<dyn Site>, Replica)>> {
+        if self.node.coordinator.is_alone() || self.options.isolation != Isolation::ReadCommitted {
+            return Ok(None);
+        }
+        let replica = self.replica_for_read(fragment)?;
+        let site = self.node.sites.get(replica.site)?.site;
+        if self.node.coordinator.is_home(site.participant())
+            || self.branches.options_at(&*site).read_consistency == ReadConsistency::Follower
+        {
+            return Ok(None);
+        }
+        let branch = self.branches.open_branch(site.participant())?;
+        Ok(branch.is_none_or(|b| !b.has_writes() && !b.has_locks()).then_some((site, replica)))
+    }
+
+    /// A row that shows everything that clients were told to be committed.
+    async fn read_committed(
+        &self,
+        site: &dyn Site,
+        replica: &Replica,
+        key: &[Value],
+        wanted: &[usize],
+    ) -> Result<Option<Row>> {
+        self.leaderless.catch_up(false).await?;
+        if self.node.coordinator.guards_reads(self.options) {
+            self.node.coordinator.clear(site.participant()).await?;
+        }
+        site.read(replica, key, wanted).await
+    }
+
+    /// Records that the statement reads a fragment.
+    fn record_read(&self, fragment: &FragmentRef) {
+        if let Some(site) = self.choose(&fragment.table, fragment.at) {
+            self.usage.uses(fragment.table.fragments[fragment.at].id, site, false);
+        }
+        self.usage.record_fragment(fragment);
+    }
+
+    pub(super) async fn versions_of(&self, fragments: &[FragmentRef]) -> Result<Option<Vec<Version>>> {
+        for fragment in fragments {
+            if let Some(site) = self.choose(&fragment.table, fragment.at) {
+                self.snapshots.announce(site);
+            }
+        }
+        Ok(try_join_all(fragments.iter().map(|fragment| self.version_of(fragment))).await?.into_iter().collect())
+    }
+
+    async fn version_of(&self, fragment: &FragmentRef) -> Result<Option<Version>> {
+        let replica = self.replica_for_read(fragment)?;
+        let site = replica.site;
+        let number = if self.node.sites.get(site)?.site.engine() == SiteEngine::Embedded {
+            let branch = self.snapshots.branch_for_read(site).await?;
+            self.catalog.check_serves(&fragment.table, fragment.at, site)?;
+            self.branches.noting_loss(site, branch.version(&replica).await)?
+        } else if self.node.role.term.is_none() {
+            self.usage.external_version(replica.fragment)
+        } else {
+            // Other nodes write there as well.
+            None
+        };
+        Ok(number.map(|number| Version { site, number }))
+    }
+}
+
+/// Counts a scan as under way until its stream is dropped.
+struct Reading(Arc<AtomicUsize>);
+
+impl Reading {
+    fn start(scans: Arc<AtomicUsize>) -> Self {
+        scans.fetch_add(1, Ordering::Relaxed);
+        Reading(scans)
+    }
+}
+
+impl Drop for Reading {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,79 @@
+//! Row locks.
+//!
+//! Invariant: a row is locked at every participant that stores a replica, always in the order of its [`Route`].
+
+use super::branches::Branches;
+use super::leaderless::LeaderlessAccess;
+use super::placement::Placement;
+use crate::context::NodeContext;
+use crate::route::{self, no_fragment};
+use atoll_model::{IndexId, Result, Row, Table, Value};
+use atoll_ports::site::{LockMode, LockWait, LockedRow, Replica};
+use std::sync::Arc;
+
+/// Locks rows by key or by a unique value.
+pub(super) struct RowLocker<'a> {
+    pub(super) node: &'a NodeContext,
+    pub(super) id: u64,
+    pub(super) branches: Branches<'a>,
+    pub(super) leaderless: LeaderlessAccess<'a>,
+    pub(super) placement: Placement<'a>,
+}
+
+impl RowLocker<'_> {
+    /// Locks rows at every participant that holds a copy; at each, the locks stand for all copies there.
+    pub(super) async fn lock_rows(
+        &self,
+        table: &Arc<Table>,
+        at: usize,
+        keys: &[Vec<Value>],
+        mode: LockMode,
+        wait: LockWait,
+    ) -> Result<Vec<LockedRow>> {
+        let replicas = self.leaderless.working_route(table, at).await?.locks;
+        let first = route::replica(table, at, *replicas.first().ok_or_else(|| no_fragment(table, at))?)?;
+        let locked = self.branches.branch_at(first.site).await?.lock(&first, keys, mode, wait).await;
+        let mut locked = self.branches.noting_loss(first.site, locked)?;
+        if replicas.len() > 1 {
+            let mut asked = vec![self.node.sites.participant(first.site)?];
+            for site in &replicas[1..] {
+                let participant = self.node.sites.participant(*site)?;
+                if !asked.contains(&participant) {
+                    asked.push(participant);
+                    let replica = route::replica(table, at, *site)?;
+                    let here = self.branches.branch_at(*site).await?.lock(&replica, keys, mode, wait).await;
+                    // Which of them the statement has read is not known here, and each knows only what changed since its own snapshot.
+                    for (row, here) in locked.iter_mut().zip(self.branches.noting_loss(*site, here)?) {
+                        row.locked &= here.locked;
+                        row.changed |= here.changed;
+                    }
+                }
+            }
+        }
+        Ok(locked)
+    }
+
+    /// Returns the replica that holds this transaction's locks and unique entries for a fragment.
+    async fn working_replica(&self, table: &Arc<Table>, at: usize) -> Result<Replica> {
+        let site =
+            self.leaderless.working_route(table, at).await?.locks.first().ok_or_else(|| no_fragment(table, at))?;
+        route::replica(table, at, *site)
+    }
+
+    pub(super) async fn find_unique(
+        &self,
+        table: &Arc<Table>,
+        index: Option<IndexId>,
+        values: &[Value],
+    ) -> Result<Option<(usize, Row)>> {
+        for at in self.placement.fragments_of_unique(table, index, values).await? {
+            let replica = self.working_replica(table, at).await?;
+            let branch = self.branches.branch_at(replica.site).await?;
+            let finding = branch.find_unique(&replica, index, values, LockMode::Exclusive);
+            if let Some(row) = self.node.deadlocks().watched(self.id, finding).await? {
+                return Ok(Some((at, row)));
+            }
+        }
+        Ok(None)
+    }
+}

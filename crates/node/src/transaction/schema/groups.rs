@@ -1,0 +1,108 @@
+//! Schema changes that involve replica groups.
+//!
+//! Invariant: a group is committed before anything is put there, as only then it has a driver; and it is committed only if it could serve.
+
+use crate::context::NodeContext;
+use crate::groups::{Draft, Roster};
+use crate::persist::Purge;
+use crate::transaction::catalog::CatalogView;
+use crate::transaction::{Txn, pending_catalog};
+use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, SiteEngine};
+use atoll_ports::cluster::Transaction as _;
+use atoll_ports::site::{BranchOptions, Isolation};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Creates and validates the replica groups that a catalog command needs.
+pub(crate) struct GroupChange<'a> {
+    pub(in crate::transaction) node: &'a Arc<NodeContext>,
+    pub(in crate::transaction) options: &'a BranchOptions,
+    pub(in crate::transaction) catalog: CatalogView<'a>,
+}
+
+impl GroupChange<'_> {
+    /// Commits the groups that a command needs and that are not there, in a transaction of their own.
+    pub(super) async fn make_groups(&self, command: &CatalogCommand) -> Result<()> {
+        let missing = |catalog: &Catalog| {
+            let mut command = self.node.sites.settled(command.clone(), catalog)?;
+            let groups = catalog.allocate_to_groups(&mut command)?;
+            Ok::<_, Error>((groups, command))
+        };
+        // With the lock on the catalog, the other transaction would wait for this one.
+        if self.catalog.holds_catalog_lock() || missing(&self.node.catalog.current.load())?.0.is_empty() {
+            return Ok(());
+        }
+        let own = Txn::begin(self.node, BranchOptions { isolation: Isolation::ReadCommitted, ..*self.options });
+        own.locks().lock_catalog().await?;
+        let (groups, command) = missing(&own.catalog())?;
+        for group in groups {
+            own.apply(group).await?;
+        }
+        // None is made for a table that cannot be.
+        own.catalog().apply(&command)?;
+        own.commit().await.map(drop)
+    }
+
+    /// Looks at the members of groups that a command makes or changes, and keeps copies out of the way of groups whose members change.
+    pub(super) async fn check_groups(&self, before: &Catalog, next: &Catalog, command: &CatalogCommand) -> Result<()> {
+        let (CatalogCommand::CreateSite { name, .. }
+        | CatalogCommand::AlterSite { name, .. }
+        | CatalogCommand::DropSite { name }
+        | CatalogCommand::BeginMove { to: name, .. }) = command
+        else {
+            return Ok(());
+        };
+        let Some(site) = next.site(name).or(before.site(name)).filter(|_| next.groups().next().is_some()) else {
+            return Ok(());
+        };
+        let home = self.node.home.branch().await?;
+        let rosters =
+            next.groups().map(|group| Ok((group, Roster::read(&*home, group.id)?))).collect::<Result<Vec<_>>>()?;
+        home.rollback();
+        let stores = next.stored_at(site.id);
+        for (group, roster) in rosters.iter().filter(|(group, _)| group.id != site.id) {
+            let (Some(roster), members) = (roster, next.stored_at(group.id)) else { continue };
+            let mut unsettled = roster.leaving(&members);
+            match command {
+                CatalogCommand::DropSite { .. } => unsettled.retain(|site| roster.rule.members.contains(site)),
+                CatalogCommand::BeginMove { .. } => {
+                    unsettled.extend(members.iter().filter(|member| !roster.rule.members.contains(member)));
+                }
+                _ if site.engine != SiteEngine::Quorum => continue,
+                // Those that it has already do not come into the way.
+                _ => unsettled.retain(|member| !before.stored_at(site.id).contains(member)),
+            }
+            if let Some(member) = stores.iter().find(|member| unsettled.contains(member)) {
+                let (member, group) = (before.site_name(*member), &group.name);
+                let message = format!("site \"{member}\" is still joining or leaving replica group \"{group}\"");
+                return Err(Error::new(ErrorKind::ObjectInUse, message)
+                    .hint("Try again when that is done: see atoll.group_members."));
+            }
+        }
+        let is_move = matches!(command, CatalogCommand::BeginMove { .. });
+        let Some((group, roster)) = rosters.iter().find(|(group, _)| group.id == site.id && !is_move) else {
+            return Ok(());
+        };
+        let (sites, cluster) = (&*self.node.sites, self.node.coordinator.cluster());
+        let draft = Draft { sites, cluster, catalog: next, group, kept: self.kept(next) };
+        let mut used = self.node.catalog.current.load().stored_at(group.id);
+        if let Some(roster) = roster {
+            draft.check_quorum(&roster.rule).await?;
+            used.extend(roster.rule.members.union(&roster.left));
+        }
+        draft.check_new(&stores.into_iter().filter(|member| !used.contains(member)).collect()).await
+    }
+
+    /// All copies that sites have: those of the catalog, those that this transaction drops, and those that are yet to be purged.
+    fn kept(&self, next: &Catalog) -> BTreeSet<Purge> {
+        let mut kept: BTreeSet<Purge> = self.node.catalog.purges.lock().iter().map(|pending| pending.purge).collect();
+        kept.extend(pending_catalog::copies(next).chain(pending_catalog::copies(&self.node.catalog.current.load())));
+        kept
+    }
+}
+
+/// A table is put at a group that is not committed.
+pub(super) fn uncommitted() -> Error {
+    Error::unsupported("making a replica group and using it in a transaction that has changed the catalog is not supported")
+        .hint("COMMIT first. A table with replication = 'quorum' makes its groups if it is the transaction's first change of the catalog.")
+}

@@ -1,0 +1,92 @@
+//! Synchronizes the replicas of leaderless tables before their definition or placement changes.
+//!
+//! Invariant: the table is locked exclusively and every replica's node is in the term, so no replica accepts writes.
+
+use crate::context::NodeContext;
+use crate::transaction::locks::Locker;
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, Fragment, FragmentId, Result, SiteId, Table, TableChange,
+};
+use atoll_ports::cluster::TableLock;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use std::sync::Arc;
+
+/// Fragments whose copies are brought up to each other at a time.
+const AT_ONCE: usize = 16;
+
+/// Makes the replicas of a leaderless table identical.
+pub(crate) struct ReplicaSync<'a> {
+    pub(in crate::transaction) node: &'a NodeContext,
+    pub(in crate::transaction) locks: Locker<'a>,
+}
+
+impl ReplicaSync<'_> {
+    /// Has the copies of leaderless tables be the same before a command changes what they are. The tables are locked.
+    pub(super) async fn settle_for(&self, before: &Catalog, next: &Catalog, command: &CatalogCommand) -> Result<()> {
+        let has_leaderless = |catalog: &Catalog| catalog.tables.values().any(|table| table.leaderless().is_some());
+        if let Some(term) = self.node.role.term.as_ref().filter(|_| has_leaderless(next) && !has_leaderless(before)) {
+            self.node.replicator()?.check_versions(term.others().into_iter().map(|who| who.node)).await?;
+        }
+        let is_away =
+            |fragment: &Fragment| fragment.replicas.iter().all(|site| self.check_takes_part(before, *site).is_err());
+        let changed =
+            before.tables.iter().filter(|(id, table)| !next.tables.get(id).is_some_and(|t| Arc::ptr_eq(t, table)));
+        for table in changed.map(|(_, table)| table).filter(|table| table.leaderless().is_some()) {
+            match command {
+                // A copy that is cut off does no harm by going on as before.
+                CatalogCommand::BeginMove { .. }
+                | CatalogCommand::CancelMove { .. }
+                | CatalogCommand::SetBehind { .. }
+                | CatalogCommand::LoseSite { .. }
+                | CatalogCommand::Rejoin { .. }
+                | CatalogCommand::AlterTable { change: TableChange::SetLeaderless(_), .. } => {}
+                // Rows of it are lost, or as good as that. No node could be removed otherwise.
+                CatalogCommand::DropTable { .. } if table.fragments.iter().any(is_away) => {}
+                CatalogCommand::PromoteCopy { fragment, .. } => self.settle(table, Some(fragment)).await?,
+                _ => self.settle(table, None).await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Locks a leaderless table against writers, and has its copies be the same: those of one fragment, or of all.
+    ///
+    /// # Errors
+    /// `SiteUnavailable`: one cannot be reached, or its node takes no part in the term, so that it may be taking writes.
+    pub(crate) async fn settle(&self, table: &Table, only: Option<&str>) -> Result<()> {
+        if table.leaderless().is_none() {
+            return Ok(());
+        }
+        self.locks.hold(table.id, TableLock::Exclusive).await?;
+        let (replicator, committed) = (self.node.replicator()?, self.node.catalog.current.load_full());
+        let Some(table) = committed.tables.get(&table.id) else { return Ok(()) };
+        let fragments = table.fragments.iter().filter(|fragment| only.is_none_or(|name| fragment.name == name));
+        let copies: Vec<(FragmentId, Vec<SiteId>)> = fragments.map(|f| (f.id, f.written().collect())).collect();
+        let needs_all = |error: Error| {
+            let message = format!("this needs all copies of leaderless table \"{}\"", table.name);
+            Error::new(error.kind(), format!("{message}: {}", error.message()))
+                .detail("One that is cut off may be taking writes.")
+                .hint("Try again when it is back, or when the move is done. REMOVE NODE gives up a node for good.")
+        };
+        let mut sites: Vec<SiteId> = copies.iter().flat_map(|(_, sites)| sites).copied().collect();
+        sites.sort_unstable();
+        sites.dedup();
+        for site in sites {
+            self.check_takes_part(&committed, site).map_err(needs_all)?;
+            self.node.coordinator.clear(self.node.sites.participant(site)?).await.map_err(needs_all)?;
+        }
+        let each: Vec<_> = copies.iter().map(|(fragment, sites)| replicator.settle(*fragment, sites)).collect();
+        stream::iter(each).buffer_unordered(AT_ONCE).try_collect::<()>().await.map_err(needs_all)
+    }
+
+    fn check_takes_part(&self, catalog: &Catalog, site: SiteId) -> Result<()> {
+        let (Some(term), Some(node)) = (&self.node.role.term, catalog.sites.get(&site).and_then(|site| site.node()))
+        else {
+            return Ok(());
+        };
+        if node == term.links().me() || term.others().iter().any(|who| who.node == node) {
+            return Ok(());
+        }
+        Err(Error::new(ErrorKind::SiteUnavailable, format!("site \"{}\" is unavailable", catalog.site_name(site))))
+    }
+}

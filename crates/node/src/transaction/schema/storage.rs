@@ -1,0 +1,178 @@
+//! The storage side of a schema change: creates replicas, builds indexes and validates existing rows.
+//!
+//! Invariant: the caller holds exclusive locks on the tables, so their rows do not change meanwhile.
+
+use super::groups::uncommitted;
+use crate::context::NodeContext;
+use crate::definitions::Definitions;
+use crate::route;
+use crate::rows::{Chunks, Describe, columns_of};
+use crate::transaction::branches::Branches;
+use crate::transaction::write::repartition::copies_of;
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, Fragment, FragmentBounds, IndexId, Result, SiteId, Table, Value,
+};
+use atoll_ports::site::LockMode;
+use futures::TryStreamExt as _;
+use std::sync::Arc;
+
+/// Brings the sites in line with a new catalog.
+pub(crate) struct StorageChange<'a> {
+    pub(in crate::transaction) node: &'a NodeContext,
+    pub(in crate::transaction) branches: Branches<'a>,
+}
+
+impl StorageChange<'_> {
+    /// Lets the sites make room for new copies, and follow what has changed in the definitions of the others.
+    pub(super) async fn define_copies(&self, before: &Definitions, next: &Arc<Catalog>) -> Result<()> {
+        for (id, table) in &next.tables {
+            let old = before.tables.get(id);
+            if old.is_some_and(|old| Arc::ptr_eq(old, table)) {
+                continue;
+            }
+            for (at, fragment) in table.fragments.iter().enumerate() {
+                for site in fragment.written() {
+                    let holds = |f: &Fragment| f.id == fragment.id && f.copies().any(|copy| copy == site);
+                    let known = old.filter(|old| old.fragments.iter().any(holds));
+                    if known.is_some_and(|old| old.same_but_for_copies(table)) {
+                        continue;
+                    }
+                    if next.is_group(site) && !self.node.catalog.current.load().is_group(site) {
+                        return Err(uncommitted());
+                    }
+                    if known.is_none() && self.node.catalog.is_being_purged(site, fragment.id) {
+                        return Err(Error::new(
+                            ErrorKind::NotInPrerequisiteState,
+                            format!("an earlier copy of fragment \"{}\" is still being removed there", fragment.name),
+                        )
+                        .hint("Try again when older transactions have ended."));
+                    }
+                    let replica = route::replica(table, at, site)?;
+                    let defining =
+                        async { self.branches.branch_at(site).await?.define(&replica, known.map(|old| &**old)).await };
+                    defining.await.map_err(|error| missing(next, site, error))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets the sites make room for the heirs that a catalog has and the one before it has not.
+    pub(super) async fn define_heirs(&self, before: &Catalog, next: &Catalog) -> Result<()> {
+        let is_new = |table: &&Arc<Table>| before.tables.get(&table.id).is_some_and(|old| old.heirs().is_empty());
+        let mut copies = vec![];
+        for table in next.tables.values().filter(is_new) {
+            table.heirs().iter().for_each(|heir| copies.extend(copies_of(table, heir)));
+        }
+        for copy in copies {
+            self.branches.branch_at(copy.site).await?.define(&copy, None).await?;
+        }
+        Ok(())
+    }
+
+    /// Builds the entries of indexes that are new on tables that are not.
+    pub(super) async fn fill_indexes(&self, before: &Definitions, next: &Arc<Catalog>) -> Result<()> {
+        for (id, table) in &next.tables {
+            let Some(old) = before.tables.get(id).filter(|old| !Arc::ptr_eq(old, table)) else { continue };
+            for index in table.indexes.iter().filter(|i| old.index(i.id).is_none()) {
+                for at in 0..table.fragments.len() {
+                    for site in table.fragments[at].written() {
+                        let replica = route::replica(table, at, site)?;
+                        self.branches.branch_at(site).await?.build_index(&replica, index.id).await?;
+                    }
+                }
+                if index.unique && !table.confines_to_fragment(&index.columns) {
+                    self.check_unique_over_fragments(table, index.id).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes sure that no two fragments have the same values in a unique index that was just built (each is unique in itself).
+    async fn check_unique_over_fragments(&self, table: &Arc<Table>, index: IndexId) -> Result<()> {
+        let Some(definition) = table.index(index) else { return Ok(()) };
+        let positions: Vec<usize> = definition.columns.iter().filter_map(|c| table.position(*c)).collect();
+        for at in 0..table.fragments.len() {
+            let mut rows = self.stored_columns(table, at, None, &positions).await?;
+            while let Some(batch) = rows.try_next().await? {
+                for values in batch {
+                    if values.iter().any(Value::is_null) {
+                        continue;
+                    }
+                    for other in at + 1..table.fragments.len() {
+                        let replica = route::first_replica(table, other)?;
+                        let branch = self.branches.branch_at(replica.site).await?;
+                        if branch.find_unique(&replica, Some(index), &values, LockMode::Shared).await?.is_some() {
+                            return Err(Error::new(
+                                ErrorKind::UniqueViolation,
+                                format!("could not create unique index \"{}\"", definition.name),
+                            )
+                            .detail(format!("Key {} is duplicated.", table.describe(&definition.columns, &values)))
+                            .constraint(&definition.name)
+                            .table(&table.name));
+                        }
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Columns of all rows of a fragment as they are now, in an index's order or the key's, in chunks. The caller has locked the table exclusively.
+    pub(crate) async fn stored_columns(
+        &self,
+        table: &Arc<Table>,
+        at: usize,
+        index: Option<IndexId>,
+        positions: &[usize],
+    ) -> Result<Chunks> {
+        let replica = route::first_replica(table, at)?;
+        let branch = self.branches.branch_at(replica.site).await?;
+        // In `ReadCommitted`, look at what is committed now; the stricter levels refuse DDL on a newer catalog anyway.
+        branch.begin_statement();
+        columns_of(&*branch, &replica, index, positions)
+    }
+
+    /// A new fragment must not claim rows that the default fragment holds.
+    pub(super) async fn check_default_fragment(
+        &self,
+        before: &Definitions,
+        next: &Arc<Catalog>,
+        command: &CatalogCommand,
+    ) -> Result<()> {
+        let CatalogCommand::CreateFragment { table, .. } = command else { return Ok(()) };
+        let (Some(old), Some(new)) = (before.table(table), next.table(table)) else { return Ok(()) };
+        let Some(default) = old.fragments.iter().position(|f| f.bounds == FragmentBounds::Default) else {
+            return Ok(());
+        };
+        let positions = old.placing_positions();
+        let mut rows = self.stored_columns(old, default, None, &positions).await?;
+        while let Some(batch) = rows.try_next().await? {
+            for values in batch {
+                if new.place_key(&values.iter().collect::<Vec<_>>()) != Some(default) {
+                    return Err(Error::new(
+                        ErrorKind::CheckViolation,
+                        format!(
+                            "updated partition constraint for default partition \"{}\" would be violated by some row",
+                            old.fragments[default].name
+                        ),
+                    )
+                    .table(&old.fragments[default].name));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// An error of a site that a definition cannot do without. Another node's says where that listens; who has written the statement knows sites.
+fn missing(catalog: &Catalog, site: SiteId, error: Error) -> Error {
+    match catalog.sites.get(&site) {
+        Some(site) if error.kind() == ErrorKind::SiteUnavailable && site.node().is_some() => {
+            Error::new(error.kind(), format!("site \"{}\" is unavailable: {}", site.name, error.message()))
+                .hint("A new table can do without it: WITH (sites = '…').")
+        }
+        _ => error,
+    }
+}

@@ -1,0 +1,62 @@
+//! The start of a statement.
+//!
+//! Invariant: the catalog is loaded before the snapshot is renewed, so it is never newer than the snapshot.
+
+use super::branches::{BranchSet, Branches};
+use super::catalog::CatalogState;
+use super::leaderless::Leaderless;
+use super::reader::ReplicaChoices;
+use super::snapshots::SnapshotState;
+use super::usage::Usage;
+use crate::context::NodeContext;
+use atoll_model::Result;
+use atoll_ports::site::{BranchOptions, Isolation};
+use parking_lot::Mutex;
+
+/// Resets the per-statement state of a transaction.
+pub(super) struct Statements<'a> {
+    pub(super) node: &'a NodeContext,
+    pub(super) options: &'a BranchOptions,
+    pub(super) catalog_state: &'a Mutex<CatalogState>,
+    pub(super) branch_set: &'a BranchSet,
+    pub(super) snapshot_state: &'a SnapshotState,
+    pub(super) choices: &'a ReplicaChoices,
+    pub(super) leaderless_state: &'a Mutex<Leaderless>,
+    pub(super) branches: Branches<'a>,
+    pub(super) usage: Usage<'a>,
+}
+
+impl Statements<'_> {
+    /// Starts a statement. In `ReadCommitted`, the statement gets the latest catalog and new snapshots.
+    pub(crate) async fn begin(&self) -> Result<()> {
+        let coordinator = &self.node.coordinator;
+        let is_read_committed = self.options.isolation == Isolation::ReadCommitted;
+        if is_read_committed && !self.branch_set.is_empty() {
+            // A query that was expected to be the only statement is followed by another one. That one may write, and
+            // must see the latest commits.
+            self.branches.leave_followers();
+        }
+        let guards_reads = coordinator.guards_reads(self.options);
+        if guards_reads {
+            for (participant, _) in self.branch_set.all() {
+                self.branches.clear(participant).await?;
+            }
+        }
+        let latest = self.node.catalog.current.load_full();
+        self.usage.begin_statement();
+        self.choices.lock().clear();
+        if is_read_committed {
+            self.leaderless_state.lock().renew();
+            if guards_reads {
+                self.snapshot_state.view.lock().renew(coordinator.moment());
+            }
+            let mut catalog = self.catalog_state.lock();
+            if catalog.ddl.is_none() {
+                catalog.definitions = latest;
+            }
+            drop(catalog);
+            self.branch_set.begin_statement();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,111 @@
+//! The replicas that a statement has used, for statistics, and the fragments that it has read, for the result cache.
+//!
+//! Invariant: a fragment in an external database has no version while this transaction may still change it.
+
+use crate::context::NodeContext;
+use atoll_model::{Fragment, FragmentId, Outcome, Result, SiteEngine, SiteId};
+use atoll_ports::cluster::{FragmentRef, Use};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// What a transaction has read and written.
+#[derive(Default)]
+pub(super) struct UsageLog {
+    /// The replicas that the current statement has used, in ascending order.
+    uses: Mutex<Vec<Use>>,
+    /// True if reads are recorded for the result cache.
+    is_recording: AtomicBool,
+    /// The fragments that the current statement has read while recording.
+    reads: Mutex<Vec<FragmentRef>>,
+    /// The value of the node's change counter when the statement began.
+    since: AtomicU64,
+    /// The fragments in external databases that have uncommitted changes.
+    changing: Mutex<Vec<FragmentId>>,
+}
+
+/// Updates a transaction's [`UsageLog`] and the node's change counters.
+pub(super) struct Usage<'a> {
+    pub(super) node: &'a NodeContext,
+    pub(super) usage_log: &'a UsageLog,
+}
+
+impl Usage<'_> {
+    pub(super) fn begin_statement(&self) {
+        self.usage_log.is_recording.store(false, Ordering::Relaxed);
+        self.usage_log.uses.lock().clear();
+        self.usage_log.since.store(self.node.changes.now(), Ordering::SeqCst);
+    }
+
+    pub(super) fn start_recording(&self) {
+        self.usage_log.reads.lock().clear();
+        self.usage_log.is_recording.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_recording(&self) -> bool {
+        self.usage_log.is_recording.load(Ordering::Relaxed)
+    }
+
+    /// Records that the statement reads a fragment, if recording is on.
+    pub(super) fn record_fragment(&self, fragment: &FragmentRef) {
+        if self.is_recording() {
+            let is_same = |read: &FragmentRef| Arc::ptr_eq(&read.table, &fragment.table) && read.at == fragment.at;
+            let mut reads = self.usage_log.reads.lock();
+            if !reads.iter().any(is_same) {
+                reads.push(fragment.clone());
+            }
+        }
+    }
+
+    pub(super) fn recorded_fragments(&self) -> Vec<FragmentRef> {
+        self.usage_log.reads.lock().clone()
+    }
+
+    pub(super) fn take_used_replicas(&self) -> Vec<Use> {
+        std::mem::take(&mut self.usage_log.uses.lock())
+    }
+
+    /// Returns the version of a fragment in an external database that the statement sees, if it is known.
+    pub(super) fn external_version(&self, fragment: FragmentId) -> Option<u64> {
+        self.node.changes.version(fragment, self.usage_log.since.load(Ordering::SeqCst))
+    }
+
+    /// Gives the changed fragments new versions. Call it when the transaction ends.
+    pub(super) fn end_changes(&self) {
+        for fragment in self.usage_log.changing.lock().drain(..) {
+            self.node.changes.end(fragment);
+        }
+    }
+
+    pub(super) fn uses(&self, fragment: FragmentId, site: SiteId, writes: bool) {
+        let (new, mut uses) = (Use { fragment, site, writes }, self.usage_log.uses.lock());
+        if let Err(at) = uses.binary_search(&new) {
+            uses.insert(at, new);
+        }
+    }
+
+    /// Whether a commit was made is not always known: of what it would have changed, no version is known any more then.
+    pub(super) fn settled<T>(&self, outcome: &Result<T>) {
+        if outcome.as_ref().is_err_and(|error| error.outcome() == Outcome::Indeterminate) {
+            self.usage_log.changing.lock().clear();
+        }
+    }
+
+    /// The transaction is about to change a fragment. Of those at databases that is counted here.
+    pub(super) fn changes(&self, fragment: &Fragment) {
+        fragment.replicas.iter().chain(fragment.joining.keys()).for_each(|site| self.uses(fragment.id, *site, true));
+        if self.node.coordinator.is_alone() || self.node.role.term.is_some() {
+            return;
+        }
+        let is_database =
+            |site: &SiteId| self.node.sites.get(*site).is_ok_and(|open| open.site.engine() != SiteEngine::Embedded);
+        if fragment.replicas.iter().any(is_database) {
+            let mut changing = self.usage_log.changing.lock();
+            if !changing.contains(&fragment.id) {
+                self.node.changes.begin(fragment.id);
+                changing.push(fragment.id);
+            }
+        }
+    }
+}

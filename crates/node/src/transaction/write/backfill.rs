@@ -1,0 +1,148 @@
+//! Writes to replicas that are being backfilled.
+//!
+//! Invariant: writers and the backfill task both lock a row at the first serving replica before they write it to the
+//! new replica, so their writes cannot cross.
+
+use crate::context::NodeContext;
+use crate::route;
+use crate::rows::{self, Image};
+use crate::transaction::branches::Branches;
+use atoll_model::{Error, ErrorKind, Result, Row, SiteId, Table, Value};
+use atoll_ports::site::{Branch, BranchOptions, Isolation, LockMode, LockWait, Replica, RowChange};
+use std::sync::Arc;
+
+/// Writes row images to a replica that does not serve reads yet.
+pub(crate) struct BackfillWriter<'a> {
+    pub(in crate::transaction) node: &'a NodeContext,
+    pub(in crate::transaction) options: &'a BranchOptions,
+    pub(in crate::transaction) branches: Branches<'a>,
+}
+
+impl BackfillWriter<'_> {
+    /// Brings rows of a copy that is being built to what they are at the serving copies, where the caller has just written them.
+    pub(super) async fn write_joining(
+        &self,
+        table: &Arc<Table>,
+        at: usize,
+        (site, stale): (SiteId, bool),
+        images: &[Image],
+    ) -> Result<()> {
+        let replica = route::replica(table, at, site)?;
+        self.close_commits(&replica).await?;
+        self.write_images(&replica, stale, images).await
+    }
+
+    /// The same at a copy at which no commit that concerns these rows is half done.
+    pub(super) async fn write_images(&self, replica: &Replica, stale: bool, images: &[Image]) -> Result<()> {
+        let (table, branch) = (&replica.table, self.branches.branch_at(replica.site).await?);
+        let keys: Vec<Vec<Value>> = images.iter().map(|image| image.key.clone()).collect();
+        let there = self.lock_newest(replica, &*branch, &keys).await?;
+        let changes = images.iter().zip(there).filter_map(|(image, row)| rows::change(row, image.row.clone()));
+        self.apply_image(replica, &*branch, stale, changes.collect()).await.map_err(|error| match error.kind() {
+            // The serving copies have taken the row: here is one that this transaction's snapshot does not show.
+            ErrorKind::UniqueViolation => Error::new(
+                ErrorKind::SerializationFailure,
+                format!("a copy of table \"{}\" is being built, and has the row already", table.name),
+            )
+            .hint("Run the transaction again."),
+            _ => error,
+        })
+    }
+
+    /// The newest rows of a copy that is being built, and their locks. The caller has these at the first serving copy.
+    pub(crate) async fn newest_there(
+        &self,
+        replica: &Replica,
+        branch: &dyn Branch,
+        keys: &[Vec<Value>],
+    ) -> Result<Vec<Option<Row>>> {
+        self.close_commits(replica).await?;
+        self.lock_newest(replica, branch, keys).await
+    }
+
+    async fn lock_newest(
+        &self,
+        replica: &Replica,
+        branch: &dyn Branch,
+        keys: &[Vec<Value>],
+    ) -> Result<Vec<Option<Row>>> {
+        let locked = branch.lock(replica, keys, LockMode::Exclusive, LockWait::Wait).await?;
+        let mut rows = Vec::with_capacity(keys.len());
+        for (locked, key) in locked.into_iter().zip(keys) {
+            rows.push(match locked.row {
+                // An old snapshot does not show rows that came after it.
+                None if self.options.isolation != Isolation::ReadCommitted => {
+                    branch.find_unique(replica, None, key, LockMode::Exclusive).await?
+                }
+                row => row,
+            });
+        }
+        Ok(rows)
+    }
+
+    /// Waits for commits that are half done between a copy that is being built and the first serving one. Who had a row's lock at one of them
+    /// before may have yet to commit at the other one, where its new rows cannot be seen, nor be waited for.
+    pub(crate) async fn close_commits(&self, replica: &Replica) -> Result<()> {
+        let at = replica.table.fragment_position(replica.fragment);
+        let first = route::first_replica(&replica.table, at.unwrap_or_default())?;
+        let (serving, building) =
+            (self.node.sites.participant(first.site)?, self.node.sites.participant(replica.site)?);
+        if serving == building {
+            return Ok(());
+        }
+        self.node.coordinator.open(vec![serving, building], |_| async { Ok(()) }).await
+    }
+
+    /// Applies changes at a copy that is being built.
+    pub(crate) async fn apply_image(
+        &self,
+        replica: &Replica,
+        branch: &dyn Branch,
+        stale: bool,
+        mut changes: Vec<RowChange>,
+    ) -> Result<()> {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        if stale {
+            let outdated = self.outdated(replica, branch, &changes).await?;
+            changes.splice(0..0, outdated.into_iter().map(RowChange::Delete));
+        }
+        branch.apply(replica, changes).await
+    }
+
+    /// Rows of a copy that has missed some changes which have unique values that other rows are about to bring. As the serving copies have
+    /// these values in those rows, these have changed or gone there; if they are to stay, the builder brings them back as they are now.
+    async fn outdated(&self, replica: &Replica, branch: &dyn Branch, changes: &[RowChange]) -> Result<Vec<Row>> {
+        let table = &replica.table;
+        let mut touched: Vec<Vec<Value>> = changes
+            .iter()
+            .map(|change| match change {
+                RowChange::Insert(row) | RowChange::Delete(row) | RowChange::Update { new: row, .. } => {
+                    table.key_of(row)
+                }
+            })
+            .collect();
+        let mut outdated = vec![];
+        for index in table.indexes.iter().filter(|index| index.unique) {
+            let positions: Vec<usize> = index.columns.iter().filter_map(|c| table.position(*c)).collect();
+            for change in changes {
+                let (RowChange::Insert(new) | RowChange::Update { new, .. }) = change else { continue };
+                let values: Vec<Value> = positions.iter().map(|p| new[*p].clone()).collect();
+                if values.iter().any(Value::is_null) {
+                    continue;
+                }
+                let found = branch.find_unique(replica, Some(index.id), &values, LockMode::Exclusive).await?;
+                let Some(key) = found.map(|row| table.key_of(&row)) else { continue };
+                if touched.iter().any(|known| rows::same(known, &key)) {
+                    continue;
+                }
+                let keys = std::slice::from_ref(&key);
+                let locked = branch.lock(replica, keys, LockMode::Exclusive, LockWait::Wait).await?;
+                outdated.extend(locked.into_iter().filter_map(|locked| locked.row));
+                touched.push(key);
+            }
+        }
+        Ok(outdated)
+    }
+}

@@ -1,0 +1,271 @@
+//! Foreign keys seen from the parent: what happens to children when a row that they refer to goes, changes, or moves.
+//!
+//! Whoever writes a child holds the parent's row (shared) to the end of its transaction, and whoever deletes or re-keys a parent holds it
+//! exclusively. So once the parent has been written, all children that can exist are committed or this transaction's own. They are looked
+//! for in both views, this transaction's and a fresh one (the statement's snapshot may be older than the newest child), and locked:
+//! the lock tells what each is now, and fails with 40001 where the isolation level demands it.
+
+use super::{Effect, Placed, Writer};
+use crate::definitions::{Children, Definitions};
+use crate::route::{self, Route};
+use crate::rows::Describe;
+use crate::transaction::constraints::{self, ParentOrder};
+use atoll_model::{
+    ColumnId, Error, ErrorKind, ForeignKey, Fragmentation, ReferentialAction, Result, Row, Table, Value,
+};
+use atoll_ports::site::{Branch, BranchOptions, Isolation, LockMode, LockWait, ParticipantId, Replica, RowChange};
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Applies the referential actions that follow from a write.
+pub(super) struct Cascades<'a> {
+    pub(super) writer: &'a Writer<'a>,
+}
+
+impl Cascades<'_> {
+    /// Lets children follow what has happened to their parents' rows, or refuses.
+    pub(super) async fn follow(
+        &self,
+        table: &Arc<Table>,
+        children: &Children,
+        effects: Vec<Effect>,
+        definitions: &Definitions,
+        depth: usize,
+    ) -> Result<()> {
+        let mut search = Search::for_children(self.writer, table)?;
+        for child in &children.followers {
+            let Some(child) = definitions.tables.get(child) else { continue };
+            self.move_along(&mut search, table, child, &effects, depth).await?;
+        }
+        // Cascades before refusals: what refuses now may go by another way.
+        let mut refusals = vec![];
+        for (child, at) in &children.references {
+            let Some(child) = definitions.tables.get(child) else { continue };
+            let Some(key) = child.foreign_keys.get(*at) else { continue };
+            let together = definitions.lie_together(child, *at);
+            for effect in &effects {
+                let Some(values) = lost_values(table, key, effect) else { continue };
+                let beside = moved_to(table, child, effect).unwrap_or(effect.from);
+                let fragments = if together { beside..beside + 1 } else { 0..child.fragments.len() };
+                let children = Sought { child, columns: &key.columns, fragments, together };
+                let action = if effect.new.is_some() { key.on_update } else { key.on_delete };
+                if action == ReferentialAction::NoAction {
+                    refusals.push((children, key, effect, values, together));
+                } else {
+                    self.cascade(&mut search, table, children, key, effect, &values, action, depth).await?;
+                }
+            }
+        }
+        for (children, key, effect, values, together) in refusals {
+            let child = children.child;
+            let found = search.rows(table, children, &values, effect.from, LockMode::Shared).await?;
+            if !found.is_empty() && !self.has_again(table, key, effect, &values, together).await? {
+                let error = Error::new(
+                    ErrorKind::ForeignKeyViolation,
+                    format!(
+                        "update or delete on table \"{}\" violates foreign key constraint \"{}\" on table \"{}\"",
+                        table.name, key.name, child.name
+                    ),
+                )
+                .detail(format!(
+                    "Key {} is still referenced from table \"{}\".",
+                    table.describe(&key.parent_columns, &values),
+                    child.name
+                ))
+                .constraint(&key.name)
+                .table(&child.name);
+                self.writer.deferred.violated(child, key, &values, error)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Derived rows move with their parents' rows.
+    async fn move_along(
+        &self,
+        search: &mut Search<'_>,
+        table: &Arc<Table>,
+        child: &Arc<Table>,
+        effects: &[Effect],
+        depth: usize,
+    ) -> Result<()> {
+        let Fragmentation::Derived { column, parent_column, .. } = child.fragmentation else { return Ok(()) };
+        let Some(at) = table.position(parent_column) else { return Ok(()) };
+        let mut moved = vec![];
+        for effect in effects {
+            let Some(to) = moved_to(table, child, effect) else { continue };
+            let fragments = effect.from..effect.from + 1;
+            let children = Sought { child, columns: &[column], fragments, together: true };
+            let value = std::slice::from_ref(&effect.old[at]);
+            for (from, row) in search.rows(table, children, value, effect.from, LockMode::Exclusive).await? {
+                let change = RowChange::Update { old: row.clone(), new: row };
+                moved.push(Placed { change, from: Some(from), to: Some(to) });
+            }
+        }
+        if moved.is_empty() { Ok(()) } else { self.writer.write_cascaded(child, moved, depth + 1).await }
+    }
+
+    #[allow(clippy::too_many_arguments, reason = "one step of `follow`, taken out for length")]
+    async fn cascade(
+        &self,
+        search: &mut Search<'_>,
+        table: &Arc<Table>,
+        children: Sought<'_>,
+        key: &ForeignKey,
+        effect: &Effect,
+        values: &[Value],
+        action: ReferentialAction,
+        depth: usize,
+    ) -> Result<()> {
+        let child = children.child;
+        let found = search.rows(table, children, values, effect.from, LockMode::Exclusive).await?;
+        let mut changes = Vec::with_capacity(found.len());
+        for (from, old) in found {
+            let replacement = match (action, &effect.new) {
+                (ReferentialAction::Cascade, None) => {
+                    changes.push(Placed { change: RowChange::Delete(old), from: Some(from), to: None });
+                    continue;
+                }
+                (ReferentialAction::Cascade, Some(parent)) => Some(parent),
+                _ => None,
+            };
+            let mut new = old.clone();
+            for (column, parent_column) in key.columns.iter().zip(&key.parent_columns) {
+                let (Some(at), Some(of)) = (child.position(*column), table.position(*parent_column)) else { continue };
+                new[at] = replacement.map_or(Value::Null, |parent| parent[of].clone());
+                if new[at].is_null() && child.columns[at].not_null {
+                    return Err(Error::new(
+                        ErrorKind::NotNullViolation,
+                        format!(
+                            "null value in column \"{}\" of relation \"{}\" violates not-null constraint",
+                            child.columns[at].name, child.name
+                        ),
+                    )
+                    .table(&child.name));
+                }
+            }
+            let to = self.writer.placement.place_for_write(child, &new).await?;
+            changes.push(Placed { change: RowChange::Update { old, new }, from: Some(from), to: Some(to) });
+        }
+        if changes.is_empty() { Ok(()) } else { self.writer.write_cascaded(child, changes, depth + 1).await }
+    }
+
+    /// Whether another row of the parent has the lost values now (two rows that exchanged their keys, say).
+    async fn has_again(
+        &self,
+        table: &Arc<Table>,
+        key: &ForeignKey,
+        effect: &Effect,
+        values: &[Value],
+        together: bool,
+    ) -> Result<bool> {
+        let order = ParentOrder::of(table, &key.parent_columns)?;
+        let values: Vec<Value> = order.permutation.iter().map(|i| values[*i].clone()).collect();
+        // Children that lie with their parents would have to move along with another one elsewhere; the others do not care.
+        let fragments = if together {
+            vec![effect.from]
+        } else {
+            self.writer.placement.fragments_of_unique(table, order.index, &values).await?
+        };
+        let values: Vec<&Value> = values.iter().collect();
+        Ok(self.writer.placement.locked_parent(table, order.index, &values, fragments.into_iter()).await?.is_some())
+    }
+}
+
+/// The fragment to which a child's rows move along with their parent's row, if they do.
+fn moved_to(table: &Table, child: &Table, effect: &Effect) -> Option<usize> {
+    let Fragmentation::Derived { parent, parent_column, direct: false, .. } = child.fragmentation else { return None };
+    let at = table.position(parent_column).filter(|_| parent == table.id)?;
+    // With another value, the foreign key that comes with derivation decides.
+    let keeps_value = effect.old[at].matches(&effect.new.as_ref()?[at]);
+    effect.to.filter(|to| keeps_value && *to != effect.from)
+}
+
+/// The values by which children referred to a row and no longer can.
+fn lost_values(table: &Table, key: &ForeignKey, effect: &Effect) -> Option<Vec<Value>> {
+    let positions: Vec<usize> = key.parent_columns.iter().filter_map(|c| table.position(*c)).collect();
+    let kept = |new: &Row| positions.iter().all(|p| effect.old[*p].matches(&new[*p]));
+    if effect.new.as_ref().is_some_and(kept) || positions.iter().any(|p| effect.old[*p].is_null()) {
+        return None;
+    }
+    Some(positions.iter().map(|p| effect.old[*p].clone()).collect())
+}
+
+/// Children to look for: by which columns, and in which of their fragments.
+struct Sought<'a> {
+    child: &'a Arc<Table>,
+    columns: &'a [ColumnId],
+    fragments: Range<usize>,
+    /// They lie where the parent's row lies.
+    together: bool,
+}
+
+/// Looks for children's rows.
+struct Search<'a> {
+    writer: &'a Writer<'a>,
+    /// Where the parent's rows are.
+    parents: Vec<ParticipantId>,
+}
+
+impl<'a> Search<'a> {
+    fn for_children(writer: &'a Writer<'a>, parent: &Table) -> Result<Self> {
+        let sites = (0..parent.fragments.len()).filter_map(|at| Route::of(parent, at)?.locks.first());
+        let places = sites.map(|site| writer.node.sites.participant(*site)).collect::<Result<BTreeSet<_>>>()?;
+        Ok(Search { writer, parents: places.into_iter().collect() })
+    }
+
+    /// The children with these values, locked, with the fragments where they are. `at` is where the parent's row was.
+    async fn rows(
+        &mut self,
+        parent: &Arc<Table>,
+        Sought { child, columns, fragments, together }: Sought<'_>,
+        values: &[Value],
+        at: usize,
+        mode: LockMode,
+    ) -> Result<Vec<(usize, Row)>> {
+        let positions: Vec<usize> = columns.iter().filter_map(|c| child.position(*c)).collect();
+        // Where a child's writer has locked the parent's row. That row may have moved since.
+        let held = if together {
+            vec![self.writer.node.sites.participant(route::first_replica(parent, at)?.site)?]
+        } else {
+            self.parents.clone()
+        };
+        let mut found = vec![];
+        for at in fragments {
+            let replica = route::first_replica(child, at)?;
+            let own = self.writer.branches.branch_at(replica.site).await?;
+            let mut keys = constraints::keys(&*own, &replica, &positions, columns, values).await?;
+            // Given back before anything is waited for: it has a connection of its own.
+            let fresh = self.fresh(&held, &replica).await?;
+            for key in constraints::keys(&*fresh, &replica, &positions, columns, values).await? {
+                if !keys.contains(&key) {
+                    keys.push(key);
+                }
+            }
+            drop(fresh);
+            if keys.is_empty() {
+                continue;
+            }
+            let locked = self.writer.row_locks.lock_rows(child, at, &keys, mode, LockWait::Wait).await?;
+            let still = |row: &Row| positions.iter().zip(values).all(|(p, v)| row[*p].matches(v));
+            found.extend(locked.into_iter().filter_map(|l| l.row).filter(still).map(|row| (at, row)));
+        }
+        Ok(found)
+    }
+
+    /// A view of what is committed now. Who has given the parent's row back at its participant may have yet to commit at this one, where
+    /// the child is: that is waited for.
+    async fn fresh(&self, held: &[ParticipantId], replica: &Replica) -> Result<Arc<dyn Branch>> {
+        let site = self.writer.node.sites.get(replica.site)?.site;
+        let participant = site.participant();
+        let others = held.iter().copied().filter(|held| *held != participant);
+        let both: Vec<ParticipantId> = others.chain([participant]).collect();
+        if both.len() > 1 {
+            self.writer.node.coordinator.open(both, |_| async { Ok(()) }).await?;
+        }
+        let options = BranchOptions { isolation: Isolation::ReadCommitted, read_only: true, ..*self.writer.options };
+        // Taken anew for each look: a lock may have been waited for since the last one.
+        site.begin(options).await
+    }
+}

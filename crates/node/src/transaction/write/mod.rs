@@ -1,0 +1,341 @@
+//! The write path: applies row changes to every replica of their fragment.
+//!
+//! Invariant: old rows are deleted first, then new rows are written. Uniqueness across fragments, foreign keys and
+//! cascades are then checked against the result.
+
+pub(super) mod backfill;
+mod cascade;
+pub(super) mod outgoing;
+pub(super) mod repartition;
+
+use super::branches::Branches;
+use super::catalog::CatalogView;
+use super::constraints::deferred::DeferredChecks;
+use super::constraints::{ConstraintChecker, PendingChecks};
+use super::leaderless::{LeaderlessAccess, check_keys_stay};
+use super::locks::Locker;
+use super::placement::{Known, Placement};
+use super::row_locks::RowLocker;
+use super::usage::Usage;
+use crate::context::NodeContext;
+use crate::definitions::Definitions;
+use crate::route::{self, Route};
+use crate::rows;
+use atoll_model::{Error, ErrorKind, RelationId, Result, Row, Table, Value};
+use atoll_ports::cluster::{FragmentRef, TableLock};
+use atoll_ports::query::SiteExpr;
+use atoll_ports::site::{BranchOptions, RowChange};
+use backfill::BackfillWriter;
+use cascade::Cascades;
+use futures::future::{BoxFuture, join_all};
+use outgoing::Outgoing;
+use parking_lot::Mutex;
+use repartition::{TargetWriter, inheritance};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Cascades within cascades, before a chain of foreign keys is taken for a mistake.
+const MAX_DEPTH: usize = 200;
+
+/// So many rows are written to all fragments at once: time counts for more than an early end of a deadlock.
+const BULK: usize = 1000;
+
+/// A change and the fragments that it concerns.
+pub(super) struct Placed {
+    pub(super) change: RowChange,
+    /// Where the old row is.
+    pub(super) from: Option<usize>,
+    /// Where the new row goes.
+    pub(super) to: Option<usize>,
+}
+
+/// A row that others may refer to, and what became of it.
+pub(super) struct Effect {
+    pub(super) old: Row,
+    pub(super) new: Option<Row>,
+    pub(super) from: usize,
+    pub(super) to: Option<usize>,
+}
+
+/// Inserts, updates and deletes rows.
+pub(super) struct Writer<'a> {
+    pub(super) node: &'a NodeContext,
+    pub(super) options: &'a BranchOptions,
+    pub(super) parent_cache: &'a Mutex<Known>,
+    pub(super) outgoing: &'a Mutex<Outgoing>,
+    pub(super) has_events: &'a AtomicBool,
+    pub(super) catalog: CatalogView<'a>,
+    pub(super) locks: Locker<'a>,
+    pub(super) branches: Branches<'a>,
+    pub(super) usage: Usage<'a>,
+    pub(super) leaderless: LeaderlessAccess<'a>,
+    pub(super) row_locks: RowLocker<'a>,
+    pub(super) placement: Placement<'a>,
+    pub(super) deferred: DeferredChecks<'a>,
+    pub(super) constraints: ConstraintChecker<'a>,
+    pub(super) backfill: BackfillWriter<'a>,
+    pub(super) targets: TargetWriter<'a>,
+}
+
+impl Writer<'_> {
+    /// Writes rows that the caller has checked and, where they exist, locked.
+    pub(super) async fn write_rows(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()> {
+        self.check_writes(table)?;
+        if changes.iter().any(|change| matches!(change, RowChange::Update { .. })) {
+            self.check_updates(table)?;
+            check_keys_stay(table, &changes)?;
+        }
+        self.locks.hold(table.id, TableLock::Write).await?;
+        self.catalog.check_current(table)?;
+        if self.catalog.definitions().at_broker(table.id).is_some() {
+            return self.outgoing.lock().add(table, changes);
+        }
+        let placing = table.placing_positions();
+        let mut placed = Vec::with_capacity(changes.len());
+        for change in changes {
+            let (from, to) = match &change {
+                RowChange::Insert(row) => (None, Some(self.placement.place_for_write(table, row).await?)),
+                RowChange::Delete(row) => (Some(self.placement.place_seen(table, row).await?), None),
+                RowChange::Update { old, new } => {
+                    let from = self.placement.place_seen(table, old).await?;
+                    let stays = placing.iter().all(|p| old[*p].matches(&new[*p]));
+                    (Some(from), Some(if stays { from } else { self.placement.place_for_write(table, new).await? }))
+                }
+            };
+            placed.push(Placed { change, from, to });
+        }
+        self.write_placed(table, placed, 0).await
+    }
+
+    /// Changes a row in one request, if it has one copy, that copy's site can do so, and nothing else follows from the change.
+    pub(super) async fn update_at_site(
+        &self,
+        fragment: &FragmentRef,
+        key: &[Value],
+        set: &[(usize, SiteExpr)],
+    ) -> Result<Option<bool>> {
+        let (table, at) = (&fragment.table, fragment.at);
+        let replica = route::first_replica(table, at)?;
+        if route::of_fragment(table, at)?.only().is_none()
+            || table.succession_of(at).is_some()
+            || table.leaderless().is_some()
+            || !self.node.sites.get(replica.site)?.site.updates_rows()
+            || set.iter().any(|(position, _)| concerns_others(table, *position))
+        {
+            return Ok(None);
+        }
+        self.check_writes(table)?;
+        self.check_updates(table)?;
+        self.locks.hold(table.id, TableLock::Write).await?;
+        self.catalog.check_current(table).map_err(Error::before_any_effect)?;
+        self.usage.changes(&table.fragments[at]);
+        self.node.meters.count_key(table, at, key);
+        let outcome = self.branches.branch_at(replica.site).await?.update_row(&replica, key, set).await;
+        if matches!(outcome, Ok(true)) {
+            self.node.sites.get(replica.site)?.written.count_update();
+        }
+        self.branches.noting_loss(replica.site, outcome).map(Some)
+    }
+
+    fn check_writes(&self, table: &Table) -> Result<()> {
+        if !self.options.read_only {
+            return self.leaderless.check_keeps_request(table);
+        }
+        Err(Error::new(
+            ErrorKind::ReadOnlyTransaction,
+            format!("cannot write to \"{}\" in a read-only transaction", table.name),
+        ))
+    }
+
+    /// What a consumer has worked on stays what it was.
+    fn check_updates(&self, table: &Table) -> Result<()> {
+        if !self.catalog.definitions().topics.contains_key(&table.id) {
+            return Ok(());
+        }
+        Err(Error::new(ErrorKind::WrongObjectType, format!("cannot change events of topic \"{}\"", table.name))
+            .hint("INSERT new ones; DELETE removes events.")
+            .table(&table.name))
+    }
+
+    /// As [`Txn::write_placed`], from within it.
+    pub(super) fn write_cascaded<'a>(
+        &'a self,
+        table: &'a Arc<Table>,
+        placed: Vec<Placed>,
+        depth: usize,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            if depth > MAX_DEPTH {
+                return Err(Error::new(ErrorKind::ProgramLimit, "foreign keys cascade too deep"));
+            }
+            self.locks.hold(table.id, TableLock::Write).await?;
+            self.catalog.check_current(table)?;
+            self.write_placed(table, placed, depth).await
+        })
+    }
+
+    async fn write_placed(&self, table: &Arc<Table>, placed: Vec<Placed>, depth: usize) -> Result<()> {
+        let definitions = self.catalog.definitions();
+        let children = definitions.children(table);
+        let mut checks = PendingChecks::new(table, &definitions)?;
+        let mut effects = vec![];
+        for p in &placed {
+            let (old, new) = match &p.change {
+                RowChange::Insert(new) => (None, Some(new)),
+                RowChange::Update { old, new } => (Some(old), Some(new)),
+                RowChange::Delete(old) => (Some(old), None),
+            };
+            if let (Some(new), Some(at)) = (new, p.to) {
+                checks.add(old, new, at);
+            }
+            if let (Some(_), Some(old), Some(from)) = (children, old, p.from) {
+                effects.push(Effect { old: old.clone(), new: new.cloned(), from, to: p.to });
+            }
+        }
+        if !effects.is_empty() {
+            self.parent_cache.lock().forget(table.id);
+        }
+        let replaces = placed.iter().any(|p| p.from.is_some());
+        let waiting = definitions.topics.get(&table.id).map_or(&[][..], |topic| &topic.waiting);
+        let events = if waiting.is_empty() { vec![] } else { new_keys(table, &placed) };
+        let inheritance = inheritance(table, &placed)?;
+        self.apply_placed(table, placed).await?;
+        self.constraints.check_unique(&checks).await?;
+        // Only now: the heir of two fragments cannot take a value that both have.
+        if let Some(changes) = inheritance {
+            Box::pin(self.targets.write_heirs(table, changes)).await?;
+        }
+        self.constraints.check_foreign_keys(&checks).await?;
+        if let Some(children) = children
+            && !effects.is_empty()
+        {
+            Cascades { writer: self }.follow(table, children, effects, &definitions, depth).await?;
+        }
+        if !events.is_empty() {
+            self.tell_consumers(table, waiting, &events, &definitions, depth).await?;
+        }
+        if replaces { self.catalog.check_children(table, &definitions) } else { Ok(()) }
+    }
+
+    /// Lets new events wait for the consumers of their topic, which lie with them.
+    async fn tell_consumers(
+        &self,
+        topic: &Table,
+        waiting: &[RelationId],
+        events: &[(usize, Value)],
+        definitions: &Definitions,
+        depth: usize,
+    ) -> Result<()> {
+        {
+            let mut known = self.parent_cache.lock();
+            // Their rows are this transaction's own.
+            events.iter().for_each(|(at, id)| known.put(topic.id, None, &[id], *at));
+        }
+        self.has_events.store(true, Ordering::Relaxed);
+        for waiting in waiting.iter().filter_map(|id| definitions.tables.get(id)) {
+            let row = |(at, id): &(usize, Value)| Placed {
+                change: RowChange::Insert(vec![id.clone()]),
+                from: None,
+                to: Some(*at),
+            };
+            self.write_cascaded(waiting, events.iter().map(row).collect(), depth + 1).await?;
+        }
+        Ok(())
+    }
+
+    /// Hands changes to the copies, fragment by fragment: first what goes, then what comes.
+    async fn apply_placed(&self, table: &Arc<Table>, mut placed: Vec<Placed>) -> Result<()> {
+        if let [Placed { from, to, .. }] = placed.as_slice()
+            && (from.is_none() || to.is_none() || from == to)
+        {
+            let at = from.or(*to).unwrap_or_default();
+            return match placed.pop() {
+                Some(only) => self.apply_at(table, at, vec![only.change]).await,
+                None => Ok(()),
+            };
+        }
+        let mut gone: Vec<Vec<RowChange>> = vec![vec![]; table.fragments.len()];
+        let mut come: Vec<Vec<RowChange>> = vec![vec![]; table.fragments.len()];
+        for Placed { change, from, to } in placed {
+            match (change, from, to) {
+                (RowChange::Update { old, new }, Some(from), Some(to)) if from != to => {
+                    gone[from].push(RowChange::Delete(old));
+                    come[to].push(RowChange::Insert(new));
+                }
+                (change @ RowChange::Delete(_), Some(at), _) => gone[at].push(change),
+                (change, _, Some(at)) => come[at].push(change),
+                _ => return Err(Error::internal("a change without a fragment")),
+            }
+        }
+        self.apply_in_order(table, gone).await?;
+        if come.iter().map(Vec::len).sum::<usize>() < BULK {
+            return self.apply_in_order(table, come).await;
+        }
+        let side_by_side = parts(come).map(|(at, changes)| self.apply_at(table, at, changes));
+        // Each to its end, also when another fails: none is left half done.
+        join_all(side_by_side).await.into_iter().collect()
+    }
+
+    /// Fragment by fragment, so that two transactions that want the same values meet at the first of them.
+    async fn apply_in_order(&self, table: &Arc<Table>, batches: Vec<Vec<RowChange>>) -> Result<()> {
+        for (at, changes) in parts(batches) {
+            self.apply_at(table, at, changes).await?;
+        }
+        Ok(())
+    }
+
+    /// Applies changes at every copy of a fragment.
+    async fn apply_at(&self, table: &Arc<Table>, at: usize, changes: Vec<RowChange>) -> Result<()> {
+        self.node.meters.count_changes(table, at, &changes);
+        if table.leaderless().is_some() {
+            return Box::pin(self.leaderless.apply_leaderless(table, at, changes)).await;
+        }
+        let Route { writes, images: joining, .. } = route::of_fragment(table, at)?;
+        let Some((last, others)) = writes.split_last() else {
+            return Err(Error::internal(format!("a fragment of table \"{}\" has no copy", table.name)));
+        };
+        self.usage.changes(&table.fragments[at]);
+        let images = (!joining.is_empty()).then(|| changes.clone());
+        for site in others {
+            let replica = route::replica(table, at, *site)?;
+            self.node.sites.get(*site)?.written.count(&changes);
+            self.branches
+                .noting_loss(*site, self.branches.branch_at(*site).await?.apply(&replica, changes.clone()).await)?;
+        }
+        let replica = route::replica(table, at, *last)?;
+        self.node.sites.get(*last)?.written.count(&changes);
+        self.branches.noting_loss(*last, self.branches.branch_at(*last).await?.apply(&replica, changes).await)?;
+        if let Some(images) = images {
+            let images = rows::images(table, images);
+            for (site, copy) in joining {
+                let outcome = self.backfill.write_joining(table, at, (*site, copy.stale), &images).await;
+                self.branches.noting_loss(*site, outcome)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether more follows from another value of a column than that it is there: it is part of what places rows, of what is unique, or of
+/// what refers to other rows; or it has to be checked.
+fn concerns_others(table: &Table, position: usize) -> bool {
+    let column = &table.columns[position];
+    let unique = table.indexes.iter().filter(|i| i.unique).any(|i| i.columns.contains(&column.id));
+    let refers = table.foreign_keys.iter().any(|key| key.columns.contains(&column.id));
+    let places = table.fragmentation_positions().contains(&position) || table.key.contains(&column.id);
+    unique || refers || places || column.not_null || !table.checks.is_empty()
+}
+
+/// The keys of new rows, which are one column each, and the fragments to which the rows go.
+fn new_keys(table: &Table, placed: &[Placed]) -> Vec<(usize, Value)> {
+    let new = placed.iter().filter_map(|p| match (&p.change, p.to) {
+        (RowChange::Insert(row), Some(at)) => Some((at, table.key_of(row).pop()?)),
+        _ => None,
+    });
+    new.collect()
+}
+
+/// The fragments that have changes.
+fn parts(batches: Vec<Vec<RowChange>>) -> impl Iterator<Item = (usize, Vec<RowChange>)> {
+    batches.into_iter().enumerate().filter(|(_, changes)| !changes.is_empty())
+}

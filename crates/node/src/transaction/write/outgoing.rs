@@ -1,0 +1,56 @@
+//! Events for a topic at a broker. A transaction keeps them, so that savepoints undo them, until whoever commits it takes them to send them.
+//!
+//! Invariant: they are of one topic, and no transaction commits that still has some.
+
+use atoll_model::{Error, ErrorKind, Result, Row, Table, Value};
+use atoll_ports::site::RowChange;
+use std::sync::Arc;
+
+/// Bytes of memory that they may take.
+const BYTES: usize = 256 << 20;
+
+#[derive(Default)]
+pub(crate) struct Outgoing {
+    topic: Option<Arc<Table>>,
+    events: Vec<Row>,
+    bytes: usize,
+}
+
+fn size(event: &Row) -> usize {
+    event.iter().map(Value::size).sum()
+}
+
+impl Outgoing {
+    pub(crate) fn add(&mut self, topic: &Arc<Table>, changes: Vec<RowChange>) -> Result<()> {
+        for change in changes {
+            let RowChange::Insert(event) = change else { return Err(Error::internal("a broker's event is changed")) };
+            if self.events.is_empty() {
+                self.topic = Some(topic.clone());
+            } else if self.topic.as_ref().is_some_and(|other| other.id != topic.id) {
+                return Err(Error::unsupported("a transaction cannot send events to two topics at brokers"));
+            }
+            if self.bytes > BYTES {
+                let message = format!("transaction exceeds the limit of {} MB of events for a broker", BYTES >> 20);
+                return Err(Error::new(ErrorKind::OutOfMemory, message).hint("Commit more often."));
+            }
+            self.bytes += size(&event);
+            self.events.push(event);
+        }
+        Ok(())
+    }
+
+    /// How many there are.
+    pub(crate) fn mark(&self) -> usize {
+        self.events.len()
+    }
+
+    pub(crate) fn return_to(&mut self, mark: usize) {
+        self.bytes -= self.events.iter().skip(mark).map(size).sum::<usize>();
+        self.events.truncate(mark);
+    }
+
+    pub(crate) fn take(&mut self) -> Option<(Arc<Table>, Vec<Row>)> {
+        let Outgoing { topic, events, .. } = std::mem::take(self);
+        topic.filter(|_| !events.is_empty()).map(|topic| (topic, events))
+    }
+}

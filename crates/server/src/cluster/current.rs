@@ -1,0 +1,88 @@
+//! The database as the sessions of a node have it: whichever [`Node`] runs transactions there now.
+//!
+//! With each term comes another one. Sessions outlive that: what they begin next, they begin at the new one.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use atoll_model::leaderless::Clock;
+use atoll_model::{Catalog, FragmentId};
+use atoll_node::Node;
+use atoll_ports::cluster::{AdvisoryLocks, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
+use atoll_ports::cluster::{Cluster, DataDirectory, NodeInfo, Transaction};
+use atoll_ports::site::BranchOptions;
+use atoll_ports::splits::Splitter;
+
+/// The node of the present term, or of the last one.
+pub struct Current(ArcSwap<Node>);
+
+impl Current {
+    /// Begins with the node of the first term.
+    pub fn new(node: Arc<Node>) -> Arc<Current> {
+        Arc::new(Current(ArcSwap::new(node)))
+    }
+
+    /// Another term has begun.
+    pub fn is(&self, node: Arc<Node>) {
+        self.0.store(node);
+    }
+
+    /// The node.
+    pub fn node(&self) -> Arc<Node> {
+        self.0.load_full()
+    }
+}
+
+impl Cluster for Current {
+    fn catalog(&self) -> Arc<Catalog> {
+        self.0.load().catalog()
+    }
+
+    fn begin(&self, options: BranchOptions) -> Arc<dyn Transaction> {
+        self.0.load().begin(options)
+    }
+
+    fn leads(&self) -> bool {
+        self.0.load().leads()
+    }
+
+    fn term(&self) -> u64 {
+        self.0.load().term()
+    }
+
+    fn nodes(&self) -> Vec<NodeInfo> {
+        self.0.load().nodes()
+    }
+
+    fn data_directory(&self) -> Option<DataDirectory> {
+        self.0.load().data_directory()
+    }
+
+    fn is_everywhere(&self, fragment: FragmentId, clock: &Clock) -> bool {
+        self.0.load().is_everywhere(fragment, clock)
+    }
+
+    fn sites(&self) -> Arc<dyn SiteInfo> {
+        self.0.load().sites()
+    }
+
+    fn sequences(&self) -> Arc<dyn SequenceAllocator> {
+        self.0.load().sequences()
+    }
+
+    fn advisory_locks(&self) -> Arc<dyn AdvisoryLocks> {
+        self.0.load().advisory_locks()
+    }
+
+    fn maintenance(&self) -> Arc<dyn Maintenance> {
+        self.0.load().maintenance()
+    }
+
+    fn views(&self) -> Arc<dyn ClusterViews> {
+        self.0.load().views()
+    }
+
+    fn splitter(&self) -> Arc<dyn Splitter> {
+        self.0.load().splitter()
+    }
+}

@@ -1,0 +1,154 @@
+//! What a node of a cluster is to HTTP clients, apart from its database.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use atoll_front::{Candidate, Election, NodeMetrics, Process, TableMetrics};
+use atoll_macros::dyn_async;
+use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
+use atoll_peers::coordinator::{Policy, Role};
+use atoll_peers::marks::Marks;
+use atoll_ports::cluster::{Cluster as _, NodeInfo};
+use atoll_ports::group::{GroupElection, GroupInfo};
+
+use super::Member;
+use super::current::Current;
+use super::term::{self, Terms};
+use crate::gauges::{self, TransactionCounter};
+use crate::wiring;
+
+/// This node.
+pub struct ThisNode {
+    pub me: NodeId,
+    pub marks: Arc<Marks>,
+    /// Set when the node has checked its store and entered its cluster.
+    pub terms: OnceLock<Arc<Terms>>,
+}
+
+impl ThisNode {
+    fn terms(&self) -> Result<&Terms> {
+        let waiting = || Error::new(ErrorKind::SiteUnavailable, "this node has not entered its cluster yet");
+        self.terms.get().map(|terms| &**terms).ok_or_else(waiting)
+    }
+
+    /// Its database, from the first term on.
+    fn current(&self) -> Option<Arc<Current>> {
+        self.terms.get()?.sessions.lock().as_ref().map(|(current, _)| current.clone())
+    }
+
+    /// True once this node has its site, and a role has a password if `needs_password` is set.
+    pub(super) fn is_set_up(&self, needs_password: bool) -> bool {
+        let Some(catalog) = self.current().map(|current| current.catalog()) else { return false };
+        catalog.sites.values().any(|site| site.node() == Some(self.me)) && (!needs_password || catalog.has_password())
+    }
+
+    /// The members of the cluster. Until the failure detector runs, only the exchange of marks shows which are alive.
+    fn members(&self) -> Vec<NodeInfo> {
+        if let Some(terms) = self.terms.get() {
+            return terms.nodes();
+        }
+        let info = |(node, address)| NodeInfo {
+            node,
+            is_this: node == self.me,
+            address,
+            state: if node == self.me || self.marks.is_in_contact(node) { NodeInfo::ALIVE } else { "unknown" },
+            coordinates: None,
+            leads: false,
+            lag: None,
+            round_trip: None,
+            uptime: Duration::ZERO,
+            crashes: 0,
+        };
+        self.marks.roster().addresses.into_iter().map(info).collect()
+    }
+}
+
+impl Member {
+    /// Counts the open transactions of this node in whichever term is current.
+    pub fn transaction_counter(&self) -> TransactionCounter {
+        let process = Arc::downgrade(&self.process);
+        Box::new(move || {
+            let current = process.upgrade().and_then(|process| process.current());
+            current.map_or(0, |current| current.node().open_transactions())
+        })
+    }
+}
+
+#[dyn_async]
+impl Process for ThisNode {
+    async fn status(&self) -> serde_json::Value {
+        let node = |info: NodeInfo| {
+            serde_json::json!({
+                "node": info.node,
+                "address": info.address,
+                "state": info.state,
+                "coordinates": info.coordinates.is_some(),
+                "leads": info.leads,
+                "lag": info.lag,
+                "round_trip_us": info.round_trip.map(|time| time.as_micros() as u64),
+                "uptime_s": info.uptime.as_secs(),
+                "crashes": info.crashes,
+            })
+        };
+        let epoch = self.terms.get().and_then(|terms| match *terms.coordination.role().borrow() {
+            Role::Coordinator { epoch } | Role::Follows { epoch, .. } => Some(epoch),
+            Role::Vacant => None,
+        });
+        serde_json::json!({
+            "version": env!("CARGO_PKG_VERSION"),
+            "node": self.me,
+            "cluster": self.marks.cluster().map(|cluster| cluster.to_string()),
+            "epoch": epoch,
+            "nodes": self.members().into_iter().map(node).collect::<Vec<_>>(),
+            "sites": self.current().map(|current| wiring::sites(&current.catalog())),
+        })
+    }
+
+    fn nodes(&self) -> Vec<NodeMetrics> {
+        let views = self.terms.get().map(|terms| terms.members.views()).unwrap_or_default();
+        let metrics = |info: NodeInfo| {
+            let told = views.iter().find(|view| view.node == info.node).map(|view| view.told).unwrap_or_default();
+            NodeMetrics::new(info, told.load, told.apply)
+        };
+        self.members().into_iter().map(metrics).collect()
+    }
+
+    fn tables(&self) -> Vec<TableMetrics> {
+        self.current().map(|current| gauges::tables(&*current)).unwrap_or_default()
+    }
+
+    async fn elect(&self, policy: Option<&str>) -> Result<Election> {
+        let terms = self.terms()?;
+        let unknown = |error| Error::new(ErrorKind::InvalidParameterValue, format!("{error}"));
+        let policy = match policy {
+            Some(name) => name.parse::<Policy>().map_err(unknown)?,
+            None => super::policy(terms.config.cluster.election),
+        };
+        let nomination = terms.coordination.elect(policy).await?;
+        let candidates = nomination.candidates.iter();
+        Ok(Election {
+            policy: nomination.policy.to_string(),
+            nominee: nomination.nominee().map(|node| node.0),
+            outcome: nomination.outcome.to_string(),
+            candidates: candidates.map(|c| Candidate { node: c.node.0, score: c.score.to_string() }).collect(),
+        })
+    }
+
+    async fn groups(&self) -> Vec<GroupInfo> {
+        let Some(current) = self.current() else { return vec![] };
+        current.views().groups().await
+    }
+
+    async fn elect_leader(&self, group: &str, policy: Option<&str>) -> Result<GroupElection> {
+        self.current().ok_or_else(term::vacant)?.maintenance().elect(group, policy).await
+    }
+
+    async fn timestamps(&self, count: u16) -> Result<Vec<Timestamp>> {
+        self.terms()?.timestamps.draw(count).await
+    }
+
+    async fn timestamp(&self) -> Option<Timestamp> {
+        // A write must not have the servers chosen: a cluster that is still forming would choose a single one.
+        self.terms.get()?.timestamps.next().await.ok()
+    }
+}

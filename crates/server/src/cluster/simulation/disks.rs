@@ -1,0 +1,193 @@
+//! Disks are lost or restored one at a time, before and after splits, while clients use a table of each kind and the
+//! network fails now and then.
+//!
+//! Invariant under test: a read returns every row that was acknowledged before it began, or fails.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use atoll_sim::{Campaign, Rng, explore};
+use parking_lot::Mutex;
+use tokio::time::sleep;
+use turmoil::Sim;
+
+use super::client::{Client, number};
+use super::node::{self, NODES, name};
+use super::{Fault, PATIENCE, logged, network};
+use crate::cluster::Place;
+
+const TABLES: [(&str, &str); 4] = [
+    ("catching_up", "replicas = 2, replication = 'all', on_replica_down = 'catch_up'"),
+    ("refusing", "replicas = 2, replication = 'all'"),
+    ("by_quorum", "replicas = 3, replication = 'quorum'"),
+    ("leaderless", "replicas = 3, replication = 'leaderless', write_quorum = 2, read_quorum = 2"),
+];
+
+const NOT_SERVING: &str = "SELECT (SELECT count(*) FROM atoll.replicas WHERE state <> 'serving')
+    + (SELECT count(*) FROM atoll.group_members WHERE role NOT IN ('leader', 'follower'))
+    + (SELECT count(*) FROM atoll.leaderless_copies WHERE role <> 'natural' OR NOT reachable)";
+
+/// What the clients have seen. It outlives every node.
+#[derive(Default)]
+struct Observations {
+    last_id: i64,
+    acknowledged: BTreeMap<&'static str, BTreeSet<i64>>,
+    /// Statements for node 1 to run, the last one first.
+    pending: Vec<String>,
+    /// The nodes that have read every table and seen all replicas serve since they last started.
+    whole: BTreeSet<u16>,
+    last_error: String,
+    wrong: Option<String>,
+}
+
+type Shared = Arc<Mutex<Observations>>;
+
+async fn work(node: u16, place: Place, seen: Shared) {
+    let mut client = Client::new(place);
+    client.wait_for_sites().await;
+    loop {
+        sleep(Duration::from_millis(300)).await;
+        match step(node, &mut client, &seen).await {
+            Ok(0) => drop(seen.lock().whole.insert(node)),
+            Ok(waiting) => seen.lock().last_error = format!("{waiting} replicas do not serve"),
+            Err(error) => seen.lock().last_error = format!("node {node}: {error}"),
+        }
+    }
+}
+
+/// Writes and reads every table, and returns how many replicas do not serve.
+async fn step(node: u16, client: &mut Client, seen: &Shared) -> atoll_model::Result<i64> {
+    let next = || seen.lock().pending.last().cloned().filter(|_| node == 1);
+    while let Some(sql) = next() {
+        client.ask(&sql).await?;
+        seen.lock().pending.pop();
+    }
+    let mut outcome = Ok(());
+    for (table, _) in TABLES {
+        outcome = outcome.and(write(table, client, seen).await).and(read(node, table, client, seen).await);
+    }
+    outcome?;
+    client.number(NOT_SERVING).await
+}
+
+async fn write(table: &'static str, client: &mut Client, seen: &Shared) -> atoll_model::Result<()> {
+    let id = {
+        let mut seen = seen.lock();
+        seen.last_id += 1;
+        seen.last_id
+    };
+    client.ask(&format!("INSERT INTO {table} VALUES ({id})")).await?;
+    seen.lock().acknowledged.entry(table).or_default().insert(id);
+    Ok(())
+}
+
+async fn read(node: u16, table: &str, client: &mut Client, seen: &Shared) -> atoll_model::Result<()> {
+    let expected = seen.lock().acknowledged.get(table).cloned().unwrap_or_default();
+    let found = client.ask(&format!("SELECT id FROM {table}")).await?.iter().filter_map(number).collect();
+    let missing: Vec<_> = expected.difference(&found).collect();
+    if !missing.is_empty() {
+        seen.lock().wrong.get_or_insert(format!("{table} at node {node} lacks the rows {missing:?}"));
+    }
+    Ok(())
+}
+
+/// Advances virtual time until `is_done` holds.
+fn until(
+    sim: &mut Sim<'_>,
+    seen: &Shared,
+    what: &str,
+    is_done: impl Fn(&Observations, Duration) -> bool,
+) -> Result<(), String> {
+    let began = sim.elapsed();
+    while !is_done(&seen.lock(), sim.elapsed() - began) {
+        if sim.elapsed() - began > PATIENCE {
+            return Err(format!("timed out waiting for {what}: {}", seen.lock().last_error));
+        }
+        sim.step().map_err(|error| format!("a node has ended: {error}"))?;
+        seen.lock().wrong.clone().map_or(Ok(()), Err)?;
+    }
+    Ok(())
+}
+
+fn until_whole(sim: &mut Sim<'_>, seen: &Shared) -> Result<(), String> {
+    seen.lock().whole.clear();
+    until(sim, seen, "all replicas", |seen, _| seen.pending.is_empty() && seen.whole.len() == usize::from(NODES))
+}
+
+/// Replaces the directory `to` with a copy of `from`, or with nothing.
+fn replace(to: &Path, from: Option<&Path>) -> Result<(), String> {
+    if to.exists() {
+        std::fs::remove_dir_all(to).map_err(|error| error.to_string())?;
+    }
+    let Some(from) = from else { return Ok(()) };
+    let status = Command::new("cp").arg("-a").args([from, to]).status().map_err(|error| error.to_string())?;
+    if status.success() { Ok(()) } else { Err(format!("cp: {status}")) }
+}
+
+/// Returns the number of acknowledged rows.
+fn simulate(seed: u64) -> Result<usize, String> {
+    let mut rng = Rng::new(seed);
+    let (data, seen) = (node::directory().map_err(|error| error.to_string())?, Shared::default());
+    let mut sim = network(seed, &mut rng);
+    for node in 1..=NODES {
+        let (seen, data) = (seen.clone(), data.path().join(name(node)));
+        sim.host(name(node), move || {
+            let seen = seen.clone();
+            node::run(node, data.clone(), async move |place| work(node, place, seen.clone()).await)
+        });
+    }
+    let create = |(table, options)| {
+        format!("CREATE TABLE {table} (id bigint PRIMARY KEY) PARTITION BY HASH (id) WITH (fragments = 3, {options})")
+    };
+    seen.lock().pending.extend(TABLES.map(create));
+    until_whole(&mut sim, &seen)?;
+
+    for round in 0..2 {
+        let victim = rng.between(1, u64::from(NODES)) as u16;
+        let (disk, backup) = (data.path().join(name(victim)), data.path().join("backup"));
+        let is_restored = rng.chance(500);
+        if is_restored {
+            sim.crash(name(victim));
+            replace(&backup, Some(&disk))?;
+            sim.bounce(name(victim));
+            until_whole(&mut sim, &seen)?;
+        }
+        if round > 0 {
+            seen.lock().pending.extend(TABLES.map(|(table, _)| format!("SPLIT FRAGMENT {table}_0")));
+            until_whole(&mut sim, &seen)?;
+        }
+        tracing::info!(victim, is_restored, "replacing a disk");
+        sim.crash(name(victim));
+        replace(&disk, is_restored.then_some(&backup))?;
+        let down = Duration::from_millis(rng.between(0, 3000));
+        until(&mut sim, &seen, "the restart", |_, elapsed| elapsed >= down)?;
+        sim.bounce(name(victim));
+        // A founder with an empty disk must hear from its cluster first, so the fault begins after a moment.
+        until(&mut sim, &seen, "the fault", |_, elapsed| elapsed >= Duration::from_secs(1))?;
+        let (fault, lasts) = (Fault::drawn(&mut rng), Duration::from_millis(rng.between(50, 4000)));
+        tracing::info!("for {lasts:?}, {fault}");
+        fault.begin(&mut sim);
+        until(&mut sim, &seen, "the end of the fault", |_, elapsed| elapsed >= lasts)?;
+        fault.end(&mut sim);
+        until_whole(&mut sim, &seen)?;
+    }
+    let rows = seen.lock().acknowledged.values().map(BTreeSet::len).sum();
+    Ok(rows)
+}
+
+#[test]
+fn lost_and_restored_disks_lose_no_rows() -> Result<(), String> {
+    let campaign = Campaign {
+        package: "atoll-server",
+        target: "--bin atoll",
+        test: "cluster::simulation::disks::lost_and_restored_disks_lose_no_rows",
+        regressions: include_str!("regressions.txt"),
+        seconds: 20,
+    };
+    let explored = explore(campaign, |_| true, |run| logged(run, simulate))?;
+    assert!(explored.total > 0);
+    Ok(())
+}

@@ -1,0 +1,64 @@
+//! The gauges of the store, the transactions and the tables, for standalone servers and cluster nodes alike.
+//!
+//! Invariant: the gauges of the store do not depend on the cluster. A node whose disk is full may have left it.
+
+use atoll_front::TableMetrics;
+use atoll_model::Table;
+use atoll_ports::cluster::Cluster;
+use atoll_storage::Store;
+use metrics::{Unit, describe_gauge, gauge};
+use std::sync::Weak;
+use std::time::Duration;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The number of tables that have series.
+const MAX_TABLES: usize = 200;
+
+/// Counts the open transactions of this process.
+pub type TransactionCounter = Box<dyn Fn() -> usize + Send>;
+
+/// Updates the gauges of the store and of the transactions until the store is dropped.
+pub async fn keep(store: Weak<Store>, open_transactions: TransactionCounter) {
+    describe_gauge!("atoll_storage_disk_bytes", Unit::Bytes, "Bytes on disk of the embedded sites");
+    describe_gauge!("atoll_storage_locked_keys", "Keys that transactions have locked");
+    describe_gauge!("atoll_storage_refuses_writes", "1 when the store takes no more writes");
+    describe_gauge!("atoll_transactions_open", "Transactions that are open");
+    while let Some(store) = store.upgrade() {
+        let open = open_transactions();
+        gauge!("atoll_transactions_open").set(open as f64);
+        // Reads directories.
+        let _ = tokio::task::spawn_blocking(move || sample(&store)).await;
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
+    }
+}
+
+fn sample(store: &Store) {
+    if let Ok(bytes) = store.disk_bytes() {
+        gauge!("atoll_storage_disk_bytes").set(bytes as f64);
+    }
+    gauge!("atoll_storage_locked_keys").set(store.locked_keys() as f64);
+    let refuses_writes = store.write_refusal().is_some() || store.is_disk_full();
+    gauge!("atoll_storage_refuses_writes").set(f64::from(u8::from(refuses_writes)));
+}
+
+/// The estimated sizes of the tables. This does not wait for other nodes or databases: it uses their last estimates.
+pub fn tables(cluster: &dyn Cluster) -> Vec<TableMetrics> {
+    let catalog = cluster.catalog();
+    let lost = |table: &Table| table.fragments.iter().filter(|fragment| fragment.lost).count();
+    let mut tables: Vec<_> = catalog.tables.values().collect();
+    // The limit must not hide a table from the alert.
+    tables.sort_by_key(|table| lost(table) == 0);
+    let tables = tables.into_iter().take(MAX_TABLES).map(|table| {
+        let sizes = table.fragments.iter().map(|fragment| cluster.sites().statistics(table, fragment.id));
+        let (rows, bytes) = sizes.fold((0, 0), |(rows, bytes), size| (rows + size.rows, bytes + size.bytes));
+        TableMetrics {
+            name: table.name.clone(),
+            rows,
+            bytes,
+            fragments: table.fragments.len(),
+            lost_fragments: lost(table),
+        }
+    });
+    tables.collect()
+}

@@ -1,0 +1,315 @@
+//! The one place that names concrete backends: it builds a server from its configuration.
+
+use nix::sys::stat::Mode;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use atoll_adapters::services::Clients;
+use atoll_adapters::site::embedded::EmbeddedEngine;
+use atoll_adapters::transport::grpc::PeerTls;
+use atoll_front::{Availability, FrontConfig, FrontHandle, Limits, Process, TableMetrics, Tls};
+use atoll_macros::dyn_async;
+use atoll_model::{Catalog, Error, NodeId, Site as SiteDefinition, Table, Timestamp};
+use atoll_node::{Environment, Node, Replicator};
+use atoll_ports::cluster::Cluster;
+use atoll_ports::group::{GroupElection, GroupInfo};
+use atoll_ports::site::{ParticipantId, Site};
+use atoll_query::{EngineOptions, SqlEngine, Workspace, WorkspaceOptions};
+use atoll_storage::{Store, StoreOptions};
+use tokio::sync::watch;
+
+use crate::clock::Clock;
+use crate::config::ServeConfig;
+use crate::gauges::{self, TransactionCounter};
+use crate::memory::MemorySizes;
+use crate::{cluster, password, process};
+
+/// All embedded sites of this process commit as one.
+const LOCAL: ParticipantId = ParticipantId(0);
+
+/// Why a server did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// Storage, catalog or addresses.
+    #[error("{}{}", .0.message(), .0.hint_text().map(|h| format!("\nHINT: {h}")).unwrap_or_default())]
+    Engine(#[from] Error),
+    /// A file with a certificate, key or password.
+    #[error("{path}: {source}")]
+    File {
+        /// The file.
+        path: String,
+        /// Why it was refused.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+}
+
+/// A server that accepts connections until it is shut down.
+pub struct RunningServer {
+    front: FrontHandle,
+    runs: Runs,
+    store: Arc<Store>,
+}
+
+/// What runs behind the entrances.
+enum Runs {
+    /// A database by itself.
+    Alone(Arc<Node>),
+    /// A node of a cluster.
+    Member(cluster::Member),
+}
+
+impl Runs {
+    fn transaction_counter(&self) -> TransactionCounter {
+        match self {
+            Runs::Alone(node) => {
+                let node = Arc::downgrade(node);
+                Box::new(move || node.upgrade().map_or(0, |node| node.open_transactions()))
+            }
+            Runs::Member(member) => member.transaction_counter(),
+        }
+    }
+}
+
+impl RunningServer {
+    /// The address that PostgreSQL clients connect to, with the port that was really taken.
+    pub fn sql_addr(&self) -> SocketAddr {
+        self.front.sql_addr()
+    }
+
+    /// The first address that HTTP clients connect to, with the port that was really taken.
+    pub fn http_addr(&self) -> SocketAddr {
+        self.front.http_addr()
+    }
+
+    /// All of them.
+    pub fn http_addrs(&self) -> &[SocketAddr] {
+        self.front.http_addrs()
+    }
+
+    /// True if this is a node that has opened its listeners, but still waits to become a member of a cluster.
+    pub fn is_waiting(&self) -> bool {
+        matches!(&self.runs, Runs::Member(member) if member.is_waiting())
+    }
+
+    /// Returns when the server no longer [waits](Self::is_waiting), or with the reason why it cannot start.
+    pub async fn until_started(&mut self) -> Result<(), StartError> {
+        if let Runs::Member(member) = &mut self.runs {
+            member.until_started().await?;
+        }
+        Ok(())
+    }
+
+    /// Whether the server runs statements, or why it does not.
+    pub fn availability(&self) -> watch::Receiver<Availability> {
+        self.front.availability()
+    }
+
+    /// Stops accepting connections, lets running statements end, and closes the storage.
+    pub async fn shutdown(self) {
+        if let Runs::Member(member) = &self.runs {
+            member.resign().await;
+        }
+        self.front.shutdown().await;
+        // The handle keeps the SQL engine alive, which must not outlive the node.
+        drop(self.front);
+        match self.runs {
+            Runs::Alone(node) => {
+                if let Err(error) = node.close().await {
+                    tracing::warn!(%error, "settling the node's state failed; nothing that was acknowledged is lost");
+                }
+            }
+            Runs::Member(member) => member.shutdown().await,
+        }
+        if let Err(error) = self.store.close() {
+            tracing::warn!(%error, "closing the storage failed; nothing that was acknowledged is lost");
+        }
+    }
+}
+
+/// Opens sites: over this process's store, or over a network. The number is the identity of the data directory.
+struct Sites(Arc<EmbeddedEngine>, Arc<Replicator>, u64);
+
+impl Environment for Sites {
+    fn open(&self, site: &SiteDefinition, _run: u32) -> atoll_model::Result<Arc<dyn Site>> {
+        atoll_adapters::site::open(&self.0, site)
+    }
+
+    fn examine(&self, site: &SiteDefinition) -> atoll_model::Result<()> {
+        atoll_adapters::site::examine(site)
+    }
+
+    fn directory_id(&self) -> Option<u64> {
+        Some(self.2)
+    }
+
+    fn replicator(&self) -> Option<Arc<Replicator>> {
+        Some(self.1.clone())
+    }
+}
+
+/// What `/status` says of sites.
+pub fn sites(catalog: &Catalog) -> Vec<serde_json::Value> {
+    let shown = |site: &Arc<SiteDefinition>| {
+        let has_copies = |table: &&Arc<Table>| table.fragments.iter().any(|f| f.replicas.contains(&site.id));
+        let fragments = catalog.tables.values().flat_map(|table| &table.fragments);
+        serde_json::json!({
+            "name": site.name,
+            "engine": site.engine.name(),
+            "node": site.node(),
+            "tables": catalog.tables.values().filter(has_copies).count(),
+            "fragments": fragments.filter(|f| f.replicas.contains(&site.id)).count(),
+        })
+    };
+    catalog.sites.values().chain(catalog.services.values()).map(shown).collect()
+}
+
+/// What a database by itself is to HTTP clients.
+struct Alone {
+    node: Arc<Node>,
+    clock: Clock,
+}
+
+#[dyn_async]
+impl Process for Alone {
+    async fn status(&self) -> serde_json::Value {
+        let catalog = self.node.catalog();
+        serde_json::json!({
+            "version": env!("CARGO_PKG_VERSION"),
+            "catalog_version": catalog.version,
+            "sites": sites(&catalog),
+            "tables": catalog.tables.len(),
+            "transactions": self.node.open_transactions(),
+        })
+    }
+
+    fn tables(&self) -> Vec<TableMetrics> {
+        gauges::tables(&*self.node)
+    }
+
+    async fn groups(&self) -> Vec<GroupInfo> {
+        self.node.views().groups().await
+    }
+
+    async fn elect_leader(&self, group: &str, policy: Option<&str>) -> atoll_model::Result<GroupElection> {
+        self.node.maintenance().elect(group, policy).await
+    }
+
+    async fn timestamps(&self, count: u16) -> atoll_model::Result<Vec<Timestamp>> {
+        self.clock.draw(count).await
+    }
+}
+
+/// Starts a server: a database by itself, or a node of a cluster if it has a number.
+pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
+    // Whatever a server writes is for it alone.
+    nix::sys::stat::umask(Mode::S_IRWXG | Mode::S_IRWXO);
+    atoll_front::begin_counting();
+    tokio::spawn(process::watch());
+    let MemorySizes { total, queries, columns, blocks } = MemorySizes::of(config);
+    tracing::info!(%total, %queries, %columns, %blocks, "memory sizes");
+    let store = open_store(config).await?;
+    let (runs, front) = match config.node_id {
+        Some(id) => {
+            let (member, front) = cluster::start(config, NodeId(id), store.clone()).await?;
+            (Runs::Member(member), front)
+        }
+        None => {
+            let embedded = EmbeddedEngine::new(store.clone(), LOCAL, columns.0)?;
+            let directory = crate::directory::identity(&config.data);
+            let sites = Sites(embedded.clone(), Replicator::new(embedded, None), directory);
+            let node = Node::open(Box::new(sites)).await?;
+            let database = atoll_front::always(Arc::new(sql_engine(node.clone(), workspace(config)?, config)));
+            let (first, front) = (first_password(config)?, front(config)?);
+            let password_pending = password::set_in_background(database.clone(), first);
+            let process = Arc::new(Alone { node: node.clone(), clock: Clock::new(store.clone()) });
+            let front = atoll_front::serve(FrontConfig { password_pending, ..front }, database, process).await?;
+            (Runs::Alone(node), front)
+        }
+    };
+    // Ends by itself when the server is gone.
+    tokio::spawn(gauges::keep(Arc::downgrade(&store), runs.transaction_counter()));
+    Ok(RunningServer { front, runs, store })
+}
+
+async fn open_store(config: &ServeConfig) -> Result<Arc<Store>, StartError> {
+    let options = StoreOptions {
+        cache_bytes: MemorySizes::of(config).blocks.0,
+        memtable_bytes: (config.cache.write_buffer.0 / 2).max(1 << 20),
+        transaction_bytes: usize::try_from(config.cache.transaction.0).unwrap_or(usize::MAX),
+        ..StoreOptions::default()
+    };
+    let data = config.data.clone();
+    let store = tokio::task::spawn_blocking(move || Store::open(data, options))
+        .await
+        .map_err(|e| Error::internal(format!("opening the store: {e}")))??;
+    Ok(Arc::new(store))
+}
+
+/// Where this process works on queries.
+pub fn workspace(config: &ServeConfig) -> atoll_model::Result<Workspace> {
+    Workspace::new(WorkspaceOptions {
+        memory_limit: MemorySizes::of(config).queries.as_usize(),
+        spill_dir: Some(config.spill_dir()),
+        spill_size: config.limits.spill_size.0,
+        ..WorkspaceOptions::default()
+    })
+}
+
+/// What sessions are opened at, over a node. It works by itself as well.
+pub fn sql_engine(node: Arc<dyn Cluster>, workspace: Workspace, config: &ServeConfig) -> SqlEngine {
+    let options = EngineOptions {
+        lock_timeout: config.lock_timeout.0,
+        synchronous_commit: config.synchronous_commit,
+        plans: config.cache.plans,
+        statistics: config.statistics,
+        answers: config.cache.answers.0,
+    };
+    let services = Clients::new(config.data.join("blobs"));
+    let engine = SqlEngine::with_services(node, workspace, options, Some(Arc::new(services)));
+    engine.begin();
+    engine
+}
+
+/// What the entrances are told.
+pub fn front(config: &ServeConfig) -> Result<FrontConfig, StartError> {
+    Ok(FrontConfig {
+        sql_addr: config.sql_addr,
+        http_addrs: config.http_addr.all().to_vec(),
+        cors_origins: config.cors_origins.clone(),
+        tls: tls(config)?,
+        limits: Limits {
+            max_connections: config.limits.connections,
+            max_message_bytes: config.limits.message_size.as_usize(),
+            shutdown_grace: config.shutdown_grace.0,
+            ..Limits::default()
+        },
+        ..FrontConfig::default()
+    })
+}
+
+/// What the user `atoll` is given for a password, if nobody has any.
+pub fn first_password(config: &ServeConfig) -> Result<Option<String>, StartError> {
+    let Some(path) = &config.password_file else { return Ok(None) };
+    password::in_file(&read(path)?)
+        .map(Some)
+        .map_err(|e| StartError::File { path: path.display().to_string(), source: e.message().into() })
+}
+
+/// What this node shows to others, if the cluster has certificates.
+pub fn peer_tls(config: &ServeConfig) -> Result<Option<PeerTls>, StartError> {
+    let cluster = &config.cluster;
+    let (Some(ca), Some(cert), Some(key)) = (&cluster.ca, &cluster.cert, &cluster.key) else { return Ok(None) };
+    Ok(Some(PeerTls::from_pem(&read(ca)?, &read(cert)?, &read(key)?)?))
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, StartError> {
+    std::fs::read(path).map_err(|e| StartError::File { path: path.display().to_string(), source: Box::new(e) })
+}
+
+fn tls(config: &ServeConfig) -> Result<Option<Tls>, StartError> {
+    let (Some(cert), Some(key)) = (&config.tls.cert, &config.tls.key) else { return Ok(None) };
+    let tls = Tls::from_pem(&read(cert)?, &read(key)?)
+        .map_err(|e| StartError::File { path: cert.display().to_string(), source: Box::new(e) })?;
+    Ok(Some(tls))
+}

@@ -1,0 +1,287 @@
+//! `checks.http`: requests, and what has to be answered. The requests are written as editors' HTTP clients take them; after each comes a line `HTTP 200`, and if
+//! the answer matters, JSON.
+//!
+//! Invariant: an expected object may leave out fields, and an expected array rows; `{{name}}` as a whole value keeps what is answered when it comes
+//! first, and is that value from then on.
+
+use atoll_http::header::CONTENT_TYPE;
+use atoll_http::{Body, Connection, Request};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use super::folder::Folder;
+use super::{ApplicationError, Result};
+use atoll_cli::term;
+
+/// How long an answer may take, and how large it may be.
+const PATIENCE: Duration = Duration::from_secs(60);
+const MAX_ANSWER: usize = 64 << 20;
+
+/// How long a reading request is repeated until it gives what is expected: consumers may have yet to bring it.
+const SETTLING: Duration = Duration::from_secs(5);
+
+/// A request, and what has to be answered.
+#[derive(Debug, Default, PartialEq)]
+struct Check {
+    /// `part: what it shows`
+    title: String,
+    line: usize,
+    method: String,
+    url: String,
+    headers: Vec<(String, String)>,
+    body: String,
+    status: u16,
+    answer: Option<Value>,
+}
+
+impl Check {
+    fn part(&self) -> &str {
+        self.title.split_once(':').map_or("", |(part, _)| part.trim())
+    }
+}
+
+/// Runs the checks in their order; with a `part`, shows its own alone, after those that make what they need. Whether all shown have passed.
+pub(super) async fn run(folder: &Folder, server: SocketAddr, part: Option<&str>) -> Result<bool> {
+    let mut checks = read(&folder.read(Path::new("checks.http"))?)?;
+    let is_meant = |check: &Check| part.is_none_or(|part| check.part() == part);
+    let last = checks.iter().rposition(is_meant).ok_or_else(|| {
+        let mut parts: Vec<&str> = checks.iter().map(Check::part).collect();
+        parts.dedup();
+        ApplicationError::Check {
+            line: 1,
+            why: format!("there are no such checks; the parts are {}", parts.join(", ")),
+        }
+    })?;
+    checks.truncate(last + 1);
+    let mut known = BTreeMap::new();
+    let (mut passed, mut failed) = (0, 0);
+    for check in &checks {
+        let outcome = settled(check, server, &mut known).await;
+        match &outcome {
+            Ok(()) if is_meant(check) => {
+                passed += 1;
+                term::say(format_args!("ok      {}", check.title));
+            }
+            Ok(()) => {}
+            Err(why) => {
+                failed += 1;
+                term::say(format_args!("FAILED  {} (checks.http:{}): {why}", check.title, check.line));
+            }
+        }
+    }
+    term::say(format_args!("{passed} passed, {failed} failed"));
+    Ok(failed == 0)
+}
+
+fn read(text: &str) -> Result<Vec<Check>> {
+    let mut checks: Vec<Check> = vec![];
+    let mut lines = text.lines().zip(1..).peekable();
+    while let Some((line, number)) = lines.next() {
+        let wrong = |line, why: &str| Err(ApplicationError::Check { line, why: why.to_owned() });
+        let Some(title) = line.strip_prefix("###") else {
+            if line.trim().is_empty() || line.starts_with('#') || line.starts_with("//") {
+                continue;
+            }
+            return wrong(number, "a check begins with `### part: what it shows`");
+        };
+        let mut check = Check { title: title.trim().to_owned(), line: number, ..Check::default() };
+        while lines.next_if(|(line, _)| line.trim().is_empty() || line.starts_with("# ")).is_some() {}
+        let Some((request, at)) = lines.next_if(|(line, _)| !line.starts_with("###")) else {
+            return wrong(number, "there is no request after this title");
+        };
+        let mut words = request.split_whitespace();
+        (check.method, check.url) = match (words.next(), words.next()) {
+            (Some(method), Some(url)) => (method.to_ascii_uppercase(), url.to_owned()),
+            _ => return wrong(at, "a request is written as `GET http://localhost:8080/path`"),
+        };
+        while let Some((header, at)) = lines.next_if(|(line, _)| !line.trim().is_empty() && status(line).is_none()) {
+            match header.split_once(':') {
+                Some((name, value)) => check.headers.push((name.trim().to_owned(), value.trim().to_owned())),
+                None => return wrong(at, "a header is written as `Name: value`"),
+            }
+        }
+        while let Some((line, _)) = lines.next_if(|(line, _)| !line.starts_with("###") && status(line).is_none()) {
+            check.body.push_str(line);
+            check.body.push('\n');
+        }
+        check.body = check.body.trim().to_owned();
+        check.status = match lines.next_if(|(line, _)| status(line).is_some()).and_then(|(line, _)| status(line)) {
+            Some(status) => status,
+            None => return wrong(number, "what has to be answered is missing: a line such as `HTTP 200`"),
+        };
+        let (mut expected, mut at) = (String::new(), number);
+        while let Some((line, here)) = lines.next_if(|(line, _)| !line.starts_with("###")) {
+            at = if expected.trim().is_empty() { here } else { at };
+            expected.push_str(line);
+            expected.push('\n');
+        }
+        if !expected.trim().is_empty() {
+            let parsed = serde_json::from_str(&expected);
+            check.answer =
+                Some(parsed.map_err(|e| ApplicationError::Check { line: at, why: format!("this is no JSON: {e}") })?);
+        }
+        checks.push(check);
+    }
+    Ok(checks)
+}
+
+/// `HTTP 200`, also with the version in between.
+fn status(line: &str) -> Option<u16> {
+    let mut words = line.split_whitespace();
+    words.next().filter(|word| word.starts_with("HTTP"))?;
+    words.find_map(|word| word.parse().ok().filter(|status| (100..600).contains(status)))
+}
+
+type Known = BTreeMap<String, Value>;
+
+/// A text with the values of what is known.
+fn filled(text: &str, known: &Known) -> std::result::Result<String, String> {
+    let (mut out, mut rest) = (String::new(), text);
+    while let Some((before, (name, after))) =
+        rest.split_once("{{").and_then(|(before, behind)| Some((before, behind.split_once("}}")?)))
+    {
+        out.push_str(before);
+        match known.get(name.trim()) {
+            Some(Value::String(text)) => out.push_str(text),
+            Some(other) => out.push_str(&other.to_string()),
+            None => return Err(format!("no answer has given {{{{{}}}}} yet", name.trim())),
+        }
+        rest = after;
+    }
+    out.push_str(rest);
+    Ok(out)
+}
+
+async fn settled(check: &Check, server: SocketAddr, known: &mut Known) -> std::result::Result<(), String> {
+    let began = Instant::now();
+    loop {
+        let mut tried = known.clone();
+        let outcome = ask(check, server, &mut tried).await;
+        if outcome.is_ok() {
+            *known = tried;
+        }
+        if outcome.is_ok() || check.method != "GET" || began.elapsed() > SETTLING {
+            return outcome;
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+async fn ask(check: &Check, server: SocketAddr, known: &mut Known) -> std::result::Result<(), String> {
+    let url = filled(&check.url, known)?;
+    let (address, path) = match url.strip_prefix("http://") {
+        Some(rest) => match rest.find('/') {
+            Some(at) => (rest[..at].to_owned(), &rest[at..]),
+            None => (rest.to_owned(), "/"),
+        },
+        None if url.starts_with('/') => (server.to_string(), url.as_str()),
+        None => return Err("its URL has to begin with http:// or a slash".to_owned()),
+    };
+    let mut request = Request::builder().method(check.method.as_str()).uri(path);
+    for (name, value) in &check.headers {
+        request = request.header(name.as_str(), filled(value, known)?);
+    }
+    if !check.body.is_empty() && !check.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case(CONTENT_TYPE.as_str()))
+    {
+        request = request.header(CONTENT_TYPE, "application/json");
+    }
+    let body = Body::full(filled(&check.body, known)?);
+    let exchange = async { Connection::open(&address).await?.request(request, body, MAX_ANSWER).await };
+    let answered = tokio::time::timeout(PATIENCE, exchange).await;
+    let response = answered.map_err(|_| format!("no answer after {} s", PATIENCE.as_secs()))?;
+    let response = response.map_err(|e| format!("{address}: {e}"))?;
+    let (status, text) = (response.status().as_u16(), String::from_utf8_lossy(response.body()));
+    let shown = || text.chars().take(500).collect::<String>();
+    if status != check.status {
+        return Err(format!("HTTP {status} instead of {}: {}", check.status, shown()));
+    }
+    let Some(expected) = &check.answer else { return Ok(()) };
+    let answer = serde_json::from_str(&text).map_err(|_| format!("the answer is no JSON: {}", shown()))?;
+    if fits(expected, &answer, known) { Ok(()) } else { Err(format!("{} instead of {expected}", shown())) }
+}
+
+/// Whether an answer is what was expected. What it gives for names that are not known yet is kept if all of it fits.
+fn fits(expected: &Value, answer: &Value, known: &mut Known) -> bool {
+    match (expected, answer) {
+        (Value::String(text), _) if name(text).is_some() => {
+            let name = name(text).unwrap_or_default();
+            *known.entry(name.to_owned()).or_insert_with(|| answer.clone()) == *answer
+        }
+        (Value::Object(expected), Value::Object(answer)) => {
+            expected.iter().all(|(key, expected)| answer.get(key).is_some_and(|answer| fits(expected, answer, known)))
+        }
+        // Each row that is expected has to come, in this order.
+        (Value::Array(expected), Value::Array(answer)) => {
+            let mut rows = answer.iter();
+            expected.len() <= answer.len()
+                && (!expected.is_empty() || answer.is_empty())
+                && expected.iter().all(|expected| {
+                    rows.any(|row| {
+                        let mut tried = known.clone();
+                        let fits = fits(expected, row, &mut tried);
+                        if fits {
+                            *known = tried;
+                        }
+                        fits
+                    })
+                })
+        }
+        _ => expected == answer,
+    }
+}
+
+/// The name in `{{name}}`.
+fn name(text: &str) -> Option<&str> {
+    text.strip_prefix("{{")?.strip_suffix("}}").map(str::trim)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn checks_are_read() {
+        let text = "# why\n\n### write: a post\nPOST http://localhost:8081/api/posts\nContent-Type: application/json\n\n\
+                    {\"a\": 1,\n \"b\": 2}\n\nHTTP 201\n{\"id\": \"{{post}}\"}\n\n### read: it\r\n\r\nGET /api/{{post}}\r\nHTTP/1.1 404\r\n";
+        let checks = read(text).expect("two checks");
+        assert_eq!(checks.len(), 2);
+        let [first, second] = &checks[..] else { panic!("{checks:?}") };
+        assert_eq!((first.part(), first.line, first.status), ("write", 3, 201));
+        assert_eq!(first.headers, [("Content-Type".to_owned(), "application/json".to_owned())]);
+        assert_eq!(
+            (first.body.as_str(), &first.answer),
+            ("{\"a\": 1,\n \"b\": 2}", &Some(json!({ "id": "{{post}}" })))
+        );
+        assert_eq!((second.method.as_str(), second.url.as_str(), second.status), ("GET", "/api/{{post}}", 404));
+        assert_eq!(second.answer, None);
+        for (text, line) in [
+            ("GET /x", 1),
+            ("### a", 1),
+            ("### a\nGET", 2),
+            ("### a\nGET /x\n", 1),
+            ("### a\nGET /x\nnonsense\nHTTP 200", 3),
+            ("### a\nGET /x\nHTTP 200\n{", 4),
+        ] {
+            assert!(matches!(read(text), Err(ApplicationError::Check { line: at, .. }) if at == line), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn answers_may_say_more() {
+        let mut known = Known::new();
+        assert!(fits(&json!({ "id": "{{id}}" }), &json!({ "id": 7, "more": true }), &mut known));
+        assert_eq!(filled("/a/{{id}}/{{ id }}", &known), Ok("/a/7/7".to_owned()));
+        assert!(filled("{{other}}", &known).is_err());
+        assert!(!fits(&json!({ "id": "{{id}}" }), &json!({ "id": 8 }), &mut known));
+        let rows = json!([{ "n": 1, "k": "a" }, { "n": 2, "k": "b" }, { "n": 3, "k": "c" }]);
+        assert!(fits(&json!([{ "n": 1 }, { "n": 3, "k": "{{k}}" }]), &rows, &mut known));
+        assert_eq!(known.get("k"), Some(&json!("c")));
+        assert!(!fits(&json!([{ "n": 3 }, { "n": 1 }]), &rows, &mut known));
+        assert!(!fits(&json!([]), &rows, &mut known) && fits(&json!([]), &json!([]), &mut known));
+    }
+}

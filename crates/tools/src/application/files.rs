@@ -1,0 +1,427 @@
+//! An application's SQL files, and what of them the database has already.
+//!
+//! Invariant: a statement is applied once, in one transaction with the note of it in the table [`APPLIED`]; so whatever ends `atoll up` early, the next one goes on where
+//! it was. What a changed file says of an endpoint or a consumer takes the old one's place; of everything else, which may hold rows, a changed definition is refused.
+
+use std::fmt;
+use std::path::Path;
+
+use super::folder::{Folder, Manifest};
+use super::{ApplicationError, Result, alter};
+use crate::placement::{Placement, made_by};
+use crate::sql::{Piece, Splitter};
+use atoll_cli::client::{Client, ClientError, Row, quote_literal};
+
+/// Where the database has what was applied.
+const APPLIED: &str = "atoll_applied";
+
+/// Two of these commands at once would apply everything twice.
+const LOCK: i64 = 0x0061_746f_6c6c;
+
+/// One SQL file.
+pub(super) struct File {
+    name: String,
+    statements: Vec<Statement>,
+}
+
+/// A statement in it.
+struct Statement {
+    /// Without comments before it, and without its semicolon.
+    sql: String,
+    line: usize,
+}
+
+/// What has become of the files.
+#[derive(Default)]
+pub(super) struct Changes {
+    applied: usize,
+    replaced: usize,
+    dropped: usize,
+}
+
+impl fmt::Display for Changes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Changes { applied, replaced, dropped } = self;
+        if applied + replaced + dropped == 0 {
+            return f.write_str("and has all that its files say");
+        }
+        write!(f, "with {applied} new statements, {replaced} replaced, {dropped} dropped")
+    }
+}
+
+/// Reads the files that `atoll.toml` lists.
+pub(super) fn read(folder: &Folder, manifest: &Manifest) -> Result<Vec<File>> {
+    let file = |path: &std::path::PathBuf| {
+        let (name, text) = (path.display().to_string(), folder.read(Path::new(path))?);
+        let statements = statements(&name, &text)?;
+        Ok(File { name, statements })
+    };
+    manifest.files()?.iter().map(file).collect()
+}
+
+/// The sites that the files make.
+pub(super) fn sites(files: &[File]) -> Vec<String> {
+    files.iter().flat_map(|file| &file.statements).filter_map(|statement| made_by(&statement.sql)).collect()
+}
+
+fn statements(file: &str, text: &str) -> Result<Vec<Statement>> {
+    let mut splitter = Splitter::default();
+    let mut pieces: Vec<Piece> = text.lines().flat_map(|line| splitter.push(line)).collect();
+    pieces.extend(splitter.finish());
+    let mut found = vec![];
+    for piece in pieces {
+        let refused = |line, why: &str| {
+            Err(ApplicationError::Statement {
+                file: file.to_owned(),
+                line,
+                why: format!("{why} here: `atoll sql -f` takes it"),
+            })
+        };
+        match piece {
+            Piece::Meta(_, line) => return refused(line, "a backslash command has no place"),
+            Piece::Statement(whole, line) => {
+                let sql = without_comments(&whole);
+                let line = line + whole[..whole.len() - sql.len()].matches('\n').count();
+                let sql = sql.trim_end().trim_end_matches(';').trim_end().to_owned();
+                if let Some(why) = out_of_place(&sql) {
+                    return refused(line, why);
+                }
+                if !sql.is_empty() {
+                    found.push(Statement { sql, line });
+                }
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Why a statement is none for a file that is applied statement by statement, and kept.
+fn out_of_place(sql: &str) -> Option<&'static str> {
+    let first = sql.split_whitespace().next()?.to_ascii_uppercase();
+    let lower = sql.to_ascii_lowercase();
+    let is_role = ["ROLE", "USER"].iter().any(|kind| starts(sql, &["CREATE", kind]) || starts(sql, &["ALTER", kind]));
+    match first.as_str() {
+        "COPY" => Some("COPY has no place"),
+        "BEGIN" | "START" | "COMMIT" | "END" | "ROLLBACK" | "SAVEPOINT" | "RELEASE" => {
+            Some("each statement is a transaction by itself, so this one has no place")
+        }
+        "SET" | "RESET" => Some("settings last for one session, and have no place"),
+        _ if is_role && lower.contains("password '") && !lower.contains("password 'scram-sha-256$") => {
+            Some("the database keeps these statements, so a password has no place")
+        }
+        _ if lower.contains("://") && lower.contains('@') && made_by(sql).is_some() => Some(
+            "the database keeps these statements, so a URL with a password belongs into [sites] of atoll.toml, and has no place",
+        ),
+        _ => None,
+    }
+}
+
+/// A statement from its first word on.
+fn without_comments(sql: &str) -> &str {
+    let mut rest = sql.trim_start();
+    loop {
+        let behind = if let Some(comment) = rest.strip_prefix("--") {
+            comment.split_once(['\n', '\r']).map_or("", |(_, behind)| behind)
+        } else if rest.starts_with("/*") {
+            match rest.split_once("*/") {
+                Some((_, behind)) => behind,
+                None => return rest,
+            }
+        } else {
+            return rest;
+        };
+        rest = behind.trim_start();
+    }
+}
+
+fn starts(sql: &str, words: &[&str]) -> bool {
+    let mut found = sql.split_whitespace();
+    words.iter().all(|word| found.next().is_some_and(|other| other.eq_ignore_ascii_case(word)))
+}
+
+/// What a statement makes, by which a changed one is known again.
+#[derive(PartialEq, Eq)]
+enum Made {
+    /// An endpoint or a consumer, as DROP names it.
+    Stored(String),
+    /// Its kind and name.
+    Other(String),
+}
+
+fn made(sql: &str) -> Option<Made> {
+    let mut words = sql.split_whitespace().filter(|word| !word.is_empty());
+    let first = words.next()?;
+    let mut rest = words.skip_while(|word| {
+        ["OR", "REPLACE", "UNIQUE", "MATERIALIZED", "IF", "NOT", "EXISTS"]
+            .iter()
+            .any(|other| other.eq_ignore_ascii_case(word))
+    });
+    let kind = rest.next().filter(|_| first.eq_ignore_ascii_case("CREATE"))?.to_ascii_uppercase();
+    if kind == "ENDPOINT" {
+        let (method, path) = (rest.next()?.to_ascii_uppercase(), rest.next()?);
+        return Some(Made::Stored(format!("{kind} {method} {path}")));
+    }
+    if kind == "CONSUMER" {
+        let name = rest.next()?;
+        let name = if name.starts_with('"') { name.to_owned() } else { name.to_ascii_lowercase() };
+        return Some(Made::Stored(format!("{kind} {name}")));
+    }
+    let mut names = rest.skip_while(|word| {
+        ["IF", "NOT", "EXISTS", "CONCURRENTLY"].iter().any(|other| other.eq_ignore_ascii_case(word))
+    });
+    let name = names.next()?.split('(').next()?.to_ascii_lowercase();
+    // An index may have no name of its own.
+    (!name.is_empty() && name != "on").then(|| Made::Other(format!("{} {name}", kind.to_lowercase())))
+}
+
+/// A statement that the database has.
+struct Applied {
+    id: String,
+    sql: String,
+}
+
+/// Applies what the database has not.
+/// `moved`: the sites that are at other servers from now on.
+pub(super) async fn apply(
+    client: &mut Client,
+    files: &[File],
+    placement: &Placement,
+    moved: &Placement,
+) -> Result<Changes> {
+    client.query(&format!("SELECT pg_advisory_lock({LOCK})")).await?;
+    client
+        .query(&format!(
+            "CREATE TABLE IF NOT EXISTS {APPLIED} (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, \
+             file text NOT NULL, statement text NOT NULL, applied_at timestamptz NOT NULL DEFAULT now())"
+        ))
+        .await?;
+    lead_to_servers(client, moved).await?;
+    let mut changes = Changes::default();
+    // Once more, for what a new statement has dropped with what it needs.
+    if bring_up_to_date(client, files, placement, &mut changes).await? {
+        bring_up_to_date(client, files, placement, &mut changes).await?;
+    }
+    Ok(changes)
+}
+
+/// Whether there was anything to do.
+async fn bring_up_to_date(
+    client: &mut Client,
+    files: &[File],
+    placement: &Placement,
+    changes: &mut Changes,
+) -> Result<bool> {
+    let before = (changes.applied, changes.replaced, changes.dropped);
+    let found = client.query(&format!("SELECT id, statement FROM {APPLIED} ORDER BY id")).await?;
+    let text = |row: &Row, at| row.get(at).map(|text| text.into_owned()).unwrap_or_default();
+    let mut applied: Vec<Applied> =
+        found.rows.iter().map(|row| Applied { id: text(row, 0), sql: text(row, 1) }).collect();
+    // First, as they may be in the way of what is new.
+    changes.dropped += drop_stored(client, files, &mut applied).await?;
+    forget_dropped_topics(client, &mut applied).await?;
+    let mut new = vec![];
+    for file in files {
+        for statement in &file.statements {
+            // It may have stood in another file.
+            match applied.iter().position(|old| old.sql == statement.sql) {
+                Some(at) => drop(applied.remove(at)),
+                None => new.push((file, statement)),
+            }
+        }
+    }
+    for (file, statement) in new {
+        let refused = |why: String| ApplicationError::Statement { file: file.name.clone(), line: statement.line, why };
+        let made = made(&statement.sql);
+        let old = applied.iter().position(|old| made.is_some() && self::made(&old.sql) == made);
+        let old = old.map(|at| applied.remove(at));
+        let kept = |what: &str| {
+            let change = match old.as_ref().and_then(|old| alter::between(&old.sql, &statement.sql)) {
+                Some(statements) => format!("this behind it:\n{statements}"),
+                None => "an ALTER that changes it".to_owned(),
+            };
+            refused(format!(
+                "the {what} is there, and was made by another statement. Leave that as it was, and add {change}"
+            ))
+        };
+        let what = match &made {
+            Some(Made::Other(what)) if old.is_some() && !replaces(&statement.sql) => Some(what),
+            _ => None,
+        };
+        // It would be taken, and change nothing.
+        if let Some(what) = what.filter(|_| statement.sql.to_ascii_uppercase().contains("IF NOT EXISTS")) {
+            return Err(kept(what));
+        }
+        run(client, file, statement, old.as_ref(), placement).await.map_err(|error| match (error, what) {
+            (ClientError::Server(error), Some(what)) if ["42P07", "42710"].contains(&error.code.as_str()) => kept(what),
+            (ClientError::Server(error), _) => refused(error.render(&statement.sql).trim_end().to_owned()),
+            (other, _) => other.into(),
+        })?;
+        if old.is_some() { changes.replaced += 1 } else { changes.applied += 1 }
+    }
+    Ok(before != (changes.applied, changes.replaced, changes.dropped))
+}
+
+/// Has sites that are there already lead to the servers that are named now.
+async fn lead_to_servers(client: &mut Client, placement: &Placement) -> Result<()> {
+    for (site, change) in placement.moves() {
+        let engine = format!("SELECT engine FROM atoll.sites WHERE name = {}", quote_literal(site));
+        let found = client.query(&engine).await?;
+        match found.rows.first().and_then(|row| row.get(0)).as_deref() {
+            None => {}
+            Some("embedded") => return Err(ApplicationError::Embedded(site.to_owned())),
+            Some(_) => drop(client.query(&change).await?),
+        }
+    }
+    Ok(())
+}
+
+/// Drops the endpoints and consumers that no file has any more, and forgets what was granted on them; how many there were. Those that somebody else has
+/// dropped are forgotten, too, so that they are made again.
+async fn drop_stored(client: &mut Client, files: &[File], applied: &mut Vec<Applied>) -> Result<usize> {
+    let there = "SELECT 'ENDPOINT ' || method || ' ' || quote_literal(path) FROM atoll.endpoints \
+                 UNION ALL SELECT 'CONSUMER ' || quote_ident(name) FROM atoll.consumers";
+    let there = client.query(there).await?;
+    let there: Vec<String> = there.rows.iter().filter_map(|row| row.get(0).map(|name| name.into_owned())).collect();
+    let wanted: Vec<Made> =
+        files.iter().flat_map(|file| &file.statements).filter_map(|statement| made(&statement.sql)).collect();
+    let gone: Vec<String> = applied
+        .iter()
+        .filter_map(|old| match made(&old.sql)? {
+            Made::Stored(name) => Some(name),
+            Made::Other(_) => None,
+        })
+        .filter(|name| !there.contains(name) || !wanted.contains(&Made::Stored(name.clone())))
+        .collect();
+    for name in &gone {
+        let is_about = |old: &Applied| {
+            let words: Vec<&str> = old.sql.split_whitespace().collect();
+            let is_grant = starts(&old.sql, &["GRANT"]) || starts(&old.sql, &["REVOKE"]);
+            let names_it = || words.join(" ").to_ascii_lowercase().contains(&name.to_ascii_lowercase());
+            made(&old.sql) == Some(Made::Stored(name.clone())) || is_grant && names_it()
+        };
+        let notes: Vec<String> = applied.iter().filter(|old| is_about(old)).map(|old| old.id.clone()).collect();
+        let forget = format!("DELETE FROM {APPLIED} WHERE id IN ({})", notes.join(", "));
+        in_one(client, &format!("DROP {}", name.replacen(' ', " IF EXISTS ", 1)), &forget).await?;
+        applied.retain(|old| !notes.contains(&old.id));
+    }
+    Ok(gone.iter().filter(|name| there.contains(name)).count())
+}
+
+/// Forgets the topics that somebody has dropped, so that they are made again.
+async fn forget_dropped_topics(client: &mut Client, applied: &mut Vec<Applied>) -> Result<()> {
+    // Where the files drop or rename something themselves, a topic may be meant to be gone.
+    if applied.iter().any(|old| starts(&old.sql, &["DROP"]) || old.sql.to_ascii_uppercase().contains("RENAME TO")) {
+        return Ok(());
+    }
+    let there = client.query("SELECT name FROM atoll.topics").await?;
+    let there: Vec<String> = there.rows.iter().filter_map(|row| Some(row.get(0)?.into_owned())).collect();
+    let is_gone = |old: &mut Applied| {
+        let Some(Made::Other(what)) = made(&old.sql) else { return false };
+        what.strip_prefix("topic ")
+            .is_some_and(|name| !name.contains(['"', '.']) && !there.iter().any(|topic| topic == name))
+    };
+    let gone: Vec<String> = applied.extract_if(.., is_gone).map(|old| old.id).collect();
+    if !gone.is_empty() {
+        client.query(&format!("DELETE FROM {APPLIED} WHERE id IN ({})", gone.join(", "))).await?;
+    }
+    Ok(())
+}
+
+/// Whether a statement says itself that it takes the place of another.
+fn replaces(sql: &str) -> bool {
+    starts(sql, &["CREATE", "OR", "REPLACE"])
+}
+
+/// Runs a new statement, in the place of an old one if there is one.
+async fn run(
+    client: &mut Client,
+    file: &File,
+    statement: &Statement,
+    old: Option<&Applied>,
+    placement: &Placement,
+) -> std::result::Result<(), ClientError> {
+    let sql = match made(&statement.sql) {
+        Some(Made::Stored(_)) if !replaces(&statement.sql) => {
+            format!("CREATE OR REPLACE {}", without_first(&statement.sql))
+        }
+        _ => placement.apply(statement.sql.clone()),
+    };
+    let note = format!(
+        "INSERT INTO {APPLIED} (file, statement) VALUES ({}, {})",
+        quote_literal(&file.name),
+        quote_literal(&statement.sql)
+    );
+    if made_by(&statement.sql).is_none() {
+        let forget = old.map(|old| format!("; DELETE FROM {APPLIED} WHERE id = {}", old.id)).unwrap_or_default();
+        return in_one(client, &sql, &format!("{note}{forget}")).await;
+    }
+    // A site is made by itself, as whatever lies there needs it to be open.
+    match client.query(&sql).await {
+        // Something came between it and its note.
+        Err(error) if error.sqlstate() == Some("42710") && old.is_none() => {}
+        made => drop(made?),
+    }
+    client.query(&note).await.map(|_| ())
+}
+
+/// Runs a statement, and others that note it, as one transaction.
+async fn in_one(client: &mut Client, sql: &str, note: &str) -> std::result::Result<(), ClientError> {
+    client.query("BEGIN").await?;
+    let run = async {
+        client.query(sql).await?;
+        client.query(note).await
+    };
+    let outcome = run.await;
+    let ended = client.query(if outcome.is_ok() { "COMMIT" } else { "ROLLBACK" }).await;
+    outcome.and(ended).map(|_| ())
+}
+
+/// A statement behind its first word.
+fn without_first(sql: &str) -> &str {
+    sql.trim_start().trim_start_matches(|c: char| !c.is_whitespace()).trim_start()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_are_read_statement_by_statement() {
+        let text = "-- a\n/* b */ CREATE TABLE t (id int);\r\n\n-- c\nSELECT ';' ;;";
+        let read: Vec<(String, usize)> =
+            statements("f", text).expect("two statements").into_iter().map(|s| (s.sql, s.line)).collect();
+        assert_eq!(read, [("CREATE TABLE t (id int)".to_owned(), 2), ("SELECT ';'".to_owned(), 5)]);
+        for refused in [
+            "\\i other.sql",
+            "COPY t FROM STDIN;",
+            "BEGIN;",
+            "SET TimeZone = 'UTC';",
+            "CREATE ROLE ann LOGIN PASSWORD 'secret';",
+            "CREATE SITE s ENGINE postgres OPTIONS (url 'postgres://a:secret@h/d');",
+        ] {
+            assert!(matches!(statements("f", refused), Err(ApplicationError::Statement { line: 1, .. })), "{refused}");
+        }
+    }
+
+    #[test]
+    fn what_a_statement_makes_is_known_again() {
+        let name = |sql: &str| match made(sql) {
+            Some(Made::Stored(name) | Made::Other(name)) => name,
+            None => String::new(),
+        };
+        for (sql, expected) in [
+            ("CREATE TABLE posts(id int)", "table posts"),
+            ("create table if not exists Posts (id int)", "table posts"),
+            ("CREATE UNIQUE INDEX i ON t (a)", "index i"),
+            ("CREATE INDEX ON t (a)", ""),
+            ("CREATE MATERIALIZED VIEW v AS SELECT 1", "view v"),
+            ("CREATE OR REPLACE ENDPOINT get '/x' AS SELECT 1", "ENDPOINT GET '/x'"),
+            ("CREATE ENDPOINT GET '/x' AS SELECT 2", "ENDPOINT GET '/x'"),
+            ("CREATE CONSUMER Posts ON events AS DELETE FROM t", "CONSUMER posts"),
+            ("INSERT INTO t VALUES (1)", ""),
+        ] {
+            assert_eq!(name(sql), expected, "{sql}");
+        }
+        assert_eq!(without_first("CREATE \n ENDPOINT GET"), "ENDPOINT GET");
+    }
+}

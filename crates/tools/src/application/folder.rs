@@ -1,0 +1,235 @@
+//! An application's folder: what `atoll.toml` says, and where its server keeps what it needs.
+//!
+//! Invariant: a variable's value may be a password, so it is written to no file that other users can read.
+
+use std::collections::BTreeMap;
+use std::env;
+use std::fs;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+
+use super::variables::Variables;
+use super::{ApplicationError, Result};
+use crate::placement::{Placement, SiteArg};
+use atoll_server::config::ServeConfig;
+use atoll_server::{password, text_file};
+
+const MANIFEST: &str = "atoll.toml";
+
+/// Where the commands keep their files, in the application's folder.
+const KEPT: &str = ".atoll";
+
+/// `atoll.toml`, before its variables are expanded.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Manifest {
+    /// SQL files, in the order in which they are applied.
+    files: toml::Value,
+    /// Database servers for sites that the files make: URLs, in which `${NAME}` stands for a variable.
+    #[serde(default)]
+    sites: BTreeMap<String, String>,
+    /// Settings of the server, as `atoll serve --config` takes them.
+    #[serde(default)]
+    server: toml::Table,
+    /// From the environment, or else from `.env`.
+    #[serde(skip)]
+    variables: Variables,
+}
+
+impl Manifest {
+    /// The SQL files, in the order in which they are applied.
+    pub fn files(&self) -> Result<Vec<PathBuf>> {
+        let files = self.variables.expand_list("files", &self.files).map_err(invalid_manifest)?;
+        files.try_into().map_err(|e: toml::de::Error| invalid_manifest(format!("files: {}", e.message())))
+    }
+
+    /// Where the files' sites are: what the command line says counts more.
+    pub fn placement(&self, known: &[String], args: &[SiteArg]) -> Result<Placement> {
+        let mut placed = args.to_vec();
+        for (name, url) in self.sites.iter().filter(|(name, _)| !args.iter().any(|arg| arg.is_of(name))) {
+            let url = self.variables.expand(&format!("sites.{name}"), url).map_err(invalid_manifest)?;
+            placed.push(SiteArg::from(format!("{name}={url}")));
+        }
+        Ok(Placement::of(&placed, known)?)
+    }
+}
+
+fn invalid_manifest(why: String) -> ApplicationError {
+    ApplicationError::Manifest { path: MANIFEST.into(), why }
+}
+
+/// An application's folder.
+pub struct Folder(PathBuf);
+
+impl Folder {
+    /// The folder that is named; without a name, this one, or the one whose application was started last.
+    pub fn find(named: Option<PathBuf>) -> Result<Folder> {
+        let has_manifest = |dir: &PathBuf| dir.join(MANIFEST).is_file();
+        let found = match named {
+            Some(dir) => Some(dir).filter(has_manifest),
+            None => Some(PathBuf::from(".")).filter(has_manifest).or_else(|| {
+                let last = fs::read_to_string(last_started()?).ok()?;
+                Some(PathBuf::from(last.trim_end_matches('\n'))).filter(has_manifest)
+            }),
+        };
+        let dir = found.ok_or(ApplicationError::None)?;
+        let path = fs::canonicalize(&dir).map_err(|source| ApplicationError::File { path: dir, source })?;
+        Ok(Folder(path))
+    }
+
+    /// Where it is.
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// What people call it.
+    pub fn name(&self) -> String {
+        self.0.file_name().map_or_else(|| "the application".into(), |name| name.to_string_lossy().into_owned())
+    }
+
+    /// One of the files that the commands keep.
+    pub fn kept(&self, file: &str) -> PathBuf {
+        self.0.join(KEPT).join(file)
+    }
+
+    /// Reads one of the application's own files.
+    pub fn read(&self, file: &Path) -> Result<String> {
+        let path = self.0.join(file);
+        text_file::read(&path).map_err(|source| ApplicationError::File { path, source })
+    }
+
+    /// Makes the place for what the commands keep. It is nothing for a repository.
+    pub fn prepare(&self) -> Result<()> {
+        self.write(".gitignore", "*\n")
+    }
+
+    /// Writes one of the files that the commands keep.
+    pub fn write(&self, file: &str, text: &str) -> Result<()> {
+        let path = self.kept(file);
+        fs::create_dir_all(self.0.join(KEPT))
+            .and_then(|()| fs::write(&path, text))
+            .map_err(|source| ApplicationError::File { path, source })
+    }
+
+    /// Writes a kept file that only its owner may read. Call [`Folder::prepare`] first.
+    pub fn write_private(&self, file: &str, text: &str) -> Result<()> {
+        let path = self.kept(file);
+        // The mode applies only to a new file.
+        let _ = fs::remove_file(&path);
+        let created = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
+        created
+            .and_then(|mut output| output.write_all(text.as_bytes()))
+            .map_err(|source| ApplicationError::File { path, source })
+    }
+
+    /// Removes all that the commands keep, and says where that was.
+    pub fn remove(&self) -> Result<PathBuf> {
+        let path = self.0.join(KEPT);
+        match fs::remove_dir_all(&path) {
+            Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
+                Err(ApplicationError::File { path, source })
+            }
+            _ => Ok(path),
+        }
+    }
+
+    /// What `atoll.toml` says.
+    pub fn manifest(&self) -> Result<Manifest> {
+        let path = self.0.join(MANIFEST);
+        let text = self.read(Path::new(MANIFEST))?;
+        let mut manifest: Manifest = toml::from_str(&text).map_err(|e| {
+            // The message quotes the offending line.
+            let mut why = e.to_string();
+            if why.contains("${") {
+                why.push_str("HINT: Put each variable in a quoted string, also for a number or boolean: \"${NAME}\".");
+            }
+            ApplicationError::Manifest { path, why }
+        })?;
+        manifest.variables = Variables::read(&self.0.join(".env"));
+        Ok(manifest)
+    }
+
+    /// The server's configuration: its files are in the application's folder, whatever the current one is.
+    pub fn config(&self, manifest: &Manifest) -> Result<ServeConfig> {
+        let wrong = |why: String| ApplicationError::Manifest { path: self.0.join(MANIFEST), why };
+        let mut server = manifest.variables.expand_settings(&[], &manifest.server).map_err(wrong)?;
+        server.entry("data").or_insert_with(|| toml::Value::String(format!("{KEPT}/data")));
+        let mut config: ServeConfig =
+            server.try_into().map_err(|e: toml::de::Error| wrong(format!("[server]: {}", e.message())))?;
+        config.data = self.0.join(&config.data);
+        config.password_file = config.password_file.map(|file| self.0.join(file));
+        let ports = config.http_addr.all().iter().chain([&config.sql_addr]).map(|address| address.port());
+        if ports.into_iter().any(|port| port == 0) {
+            return Err(wrong("[server]: an application's ports are known before it starts, so none is 0".to_owned()));
+        }
+        config.validate().map_err(|e| wrong(format!("[server]: {e}")))?;
+        Ok(config)
+    }
+
+    /// Makes this the application that is meant when none is named.
+    pub fn remember(&self) -> Result<()> {
+        let Some(path) = last_started() else { return Ok(()) };
+        let written = path.parent().map_or(Ok(()), fs::create_dir_all);
+        written
+            .and_then(|()| fs::write(&path, format!("{}\n", self.0.display())))
+            .map_err(|source| ApplicationError::File { path, source })
+    }
+}
+
+/// How clients reach the server.
+pub fn url(config: &ServeConfig) -> String {
+    format!("postgres://atoll@{}/atoll", config.sql_addr)
+}
+
+/// The same for these commands, which know the password that the server was given. It is to be shown to nobody.
+pub fn connection(config: &ServeConfig) -> String {
+    let file = config.password_file.as_ref().filter(|_| env::var_os("PGPASSWORD").is_none());
+    let password = file.and_then(|file| password::in_file(&fs::read(file).ok()?).ok());
+    let password = password.map(|password| password.replace('\\', "\\\\").replace('\'', "\\'"));
+    let address = config.sql_addr;
+    match password {
+        Some(password) => {
+            format!("host={} port={} user=atoll dbname=atoll password='{password}'", address.ip(), address.port())
+        }
+        None => url(config),
+    }
+}
+
+/// The file that says which application was started last, where XDG has it.
+fn last_started() -> Option<PathBuf> {
+    let under = |variable: &str| env::var_os(variable).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let state = under("XDG_STATE_HOME").or_else(|| under("HOME").map(|home| home.join(".local/state")))?;
+    Some(state.join("atoll/application"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_application_says_where_its_server_is() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let write = |text: &str| fs::write(dir.path().join(MANIFEST), text).expect("the file is written");
+        let config = || {
+            let folder = Folder::find(Some(dir.path().to_owned()))?;
+            folder.config(&folder.manifest()?)
+        };
+        assert!(matches!(Folder::find(Some(dir.path().to_owned())), Err(ApplicationError::None)));
+        write("files = []\n[server]\nhttp_addr = \"127.0.0.1:8081,127.0.0.1:8083\"\n");
+        let read = config().expect("a valid configuration");
+        assert_eq!(read.http_addr.all().len(), 2);
+        assert!(read.data.ends_with(".atoll/data") && read.data.is_absolute());
+        for wrong in [
+            "",
+            "files = []\nfile = 1",
+            "files = []\n[server]\nhttp_adr = \"127.0.0.1:8081\"",
+            "files = []\n[server]\nsql_addr = \"127.0.0.1:0\"",
+        ] {
+            write(wrong);
+            assert!(matches!(config(), Err(ApplicationError::Manifest { .. })), "{wrong}");
+        }
+    }
+}

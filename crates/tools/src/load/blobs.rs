@@ -1,0 +1,224 @@
+//! A directory of files as blobs, each with a row of its name.
+//!
+//! Invariant: a row is written when its file's bytes are kept, and again with the new ones if the load is repeated.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use base64::Engine as _;
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+
+use atoll_http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};
+use atoll_http::{Body, Connection, Request};
+
+use serde::Deserialize;
+use tokio::io::AsyncReadExt as _;
+
+use super::Refusal;
+use super::layout::TableColumn;
+use atoll_cli::client::{Target, quote_ident, quote_literal};
+use atoll_cli::term;
+
+/// Bytes of a file that are read at once.
+const PIECE: usize = 256 << 10;
+
+/// Rows that are written at once.
+const ROWS: usize = 500;
+
+/// How long the server may take to answer when it has all bytes.
+const PATIENCE: Duration = Duration::from_secs(300);
+
+/// The largest answer.
+const ANSWER: usize = 1 << 20;
+
+/// What files are, by how their names end.
+const MEDIA_TYPES: [(&str, &str); 22] = [
+    ("txt", "text/plain; charset=utf-8"),
+    ("md", "text/markdown; charset=utf-8"),
+    ("csv", "text/csv; charset=utf-8"),
+    ("html", "text/html; charset=utf-8"),
+    ("json", "application/json"),
+    ("xml", "application/xml"),
+    ("pdf", "application/pdf"),
+    ("png", "image/png"),
+    ("jpg", "image/jpeg"),
+    ("jpeg", "image/jpeg"),
+    ("gif", "image/gif"),
+    ("webp", "image/webp"),
+    ("avif", "image/avif"),
+    ("svg", "image/svg+xml"),
+    ("mp3", "audio/mpeg"),
+    ("ogg", "audio/ogg"),
+    ("wav", "audio/wav"),
+    ("mp4", "video/mp4"),
+    ("webm", "video/webm"),
+    ("mkv", "video/x-matroska"),
+    ("flv", "video/x-flv"),
+    ("zip", "application/zip"),
+];
+
+/// The server's entrance for blobs.
+pub(super) struct Entrance {
+    /// Host and port.
+    address: String,
+    /// Who brings them.
+    credentials: String,
+}
+
+impl Entrance {
+    /// That of a URL, for the user of a connection string.
+    pub(super) fn new(url: &str, target: &Target) -> Result<Self, Refusal> {
+        let rest = url.strip_prefix("http://").map(|rest| rest.trim_end_matches('/'));
+        let Some(address) = rest.filter(|rest| !rest.is_empty() && !rest.contains('/')) else {
+            return Err(Refusal::Wrong(format!("{url}: blobs are brought to http://HOST:PORT")));
+        };
+        let address = if address.contains(':') { address.to_owned() } else { format!("{address}:80") };
+        let both = [target.user().as_bytes(), b":", target.password().unwrap_or_default()].concat();
+        let credentials = format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(both));
+        Ok(Entrance { address, credentials })
+    }
+
+    /// Brings a file's bytes: the blob's id.
+    async fn bring(&self, file: &Path) -> Result<String, Refusal> {
+        let failed = |e: std::io::Error| Refusal::File(file.display().to_string(), e);
+        let refused = |why: &dyn std::fmt::Display| Refusal::Wrong(format!("{}: {why}", file.display()));
+        let opened = tokio::fs::File::open(file).await.map_err(failed)?;
+        let length = opened.metadata().await.map_err(failed)?.len();
+        let pieces = stream::try_unfold(opened, |mut file| async move {
+            let mut piece = Vec::with_capacity(PIECE);
+            let read = (&mut file).take(PIECE as u64).read_to_end(&mut piece).await?;
+            Ok::<_, std::io::Error>((read > 0).then(|| (Bytes::from(piece), file)))
+        });
+        let request = Request::post("/blobs")
+            .header(CONTENT_LENGTH, length)
+            .header(CONTENT_TYPE, media_type(file))
+            .header(AUTHORIZATION, &self.credentials);
+        let connection = Connection::open(&self.address).await;
+        let mut connection =
+            connection.map_err(|e| refused(&format!("{}: {e} (--http-url names the server)", self.address)))?;
+        let answer = connection.send(request, Body::stream(pieces)).await.map_err(|e| refused(&e))?;
+        let is_kept = answer.status().is_success();
+        let body = tokio::time::timeout(PATIENCE, atoll_http::read(answer, ANSWER)).await;
+        let body = body.map_err(|_| refused(&"the server does not answer"))?.map_err(|e| refused(&e))?.into_body();
+        let answer: Answer = serde_json::from_slice(&body).map_err(|e| refused(&e))?;
+        match answer.id.filter(|_| is_kept) {
+            Some(id) => Ok(id),
+            None => Err(refused(&answer.message.as_deref().unwrap_or("it was refused"))),
+        }
+    }
+}
+
+/// What the server says, of a blob or of an error.
+#[derive(Deserialize)]
+struct Answer {
+    id: Option<String>,
+    message: Option<String>,
+}
+
+fn media_type(file: &Path) -> &'static str {
+    let ending = file.extension().unwrap_or_default().to_string_lossy().to_lowercase();
+    let known = MEDIA_TYPES.iter().find(|(known, _)| *known == ending);
+    known.map_or("application/octet-stream", |(_, media_type)| media_type)
+}
+
+/// Brings all files of a directory, `jobs` at once, and writes their names and blobs into the first two of these columns.
+pub(super) async fn load(
+    directory: &Path,
+    entrance: &Entrance,
+    target: &Target,
+    (table, columns): (&str, &[TableColumn]),
+    jobs: usize,
+) -> Result<(), Refusal> {
+    let [name, blob, ..] = columns else {
+        return Err(Refusal::Wrong(format!("table {table} needs two columns: a file's name, and its blob")));
+    };
+    let (name, blob) = (quote_ident(&name.name), quote_ident(&blob.name));
+    let files = within(directory)?;
+    if files.is_empty() {
+        return Err(Refusal::Wrong(format!("{}: there are no files", directory.display())));
+    }
+    let mut client = target.connect().await?;
+    let insert = format!("INSERT INTO {table} ({name}, {blob})");
+    let again = format!("ON CONFLICT ({name}) DO UPDATE SET {blob} = excluded.{blob}");
+    // Before anything is sent: whether the first column is unique.
+    client.query(&format!("{insert} SELECT NULL, NULL WHERE false {again}")).await?;
+    let brought = stream::iter(&files).map(|file| async move {
+        let named = file.strip_prefix(directory).unwrap_or(file).to_str();
+        let named = named.ok_or_else(|| Refusal::Wrong(format!("{}: its name is not UTF-8", file.display())))?;
+        Ok::<_, Refusal>((named.to_owned(), entrance.bring(file).await?))
+    });
+    let mut chunks = std::pin::pin!(brought.buffered(jobs).try_chunks(ROWS));
+    let mut count = 0;
+    while let Some(chunk) = chunks.next().await {
+        let (rows, failure) = match chunk {
+            Ok(rows) => (rows, None),
+            Err(stream::TryChunksError(rows, failure)) => (rows, Some(failure)),
+        };
+        if !rows.is_empty() {
+            let values = rows.iter().map(|(name, id)| format!("({}, {})", quote_literal(name), quote_literal(id)));
+            let values = values.collect::<Vec<_>>().join(", ");
+            client.query(&format!("{insert} VALUES {values} {again}")).await?;
+            count += rows.len() as u64;
+        }
+        if let Some(failure) = failure {
+            if count > 0 {
+                term::say(format_args!("{} files were brought; begin again to go on", term::thousands(count)));
+            }
+            return Err(failure);
+        }
+    }
+    client.close().await;
+    term::say(format_args!("{}: {} files", directory.display(), term::thousands(count)));
+    Ok(())
+}
+
+/// The files of a directory and of those within it, in order, but for hidden ones. Links to directories are not followed, as they may lead back.
+fn within(directory: &Path) -> Result<Vec<PathBuf>, Refusal> {
+    let (mut found, mut open) = (vec![], vec![directory.to_owned()]);
+    while let Some(directory) = open.pop() {
+        let unreadable = |e| Refusal::File(directory.display().to_string(), e);
+        for entry in std::fs::read_dir(&directory).map_err(unreadable)? {
+            let entry = entry.map_err(unreadable)?;
+            let path = entry.path();
+            if entry.file_name().to_string_lossy().starts_with('.') {
+                continue;
+            }
+            if entry.file_type().map_err(unreadable)?.is_dir() {
+                open.push(path);
+            } else if path.is_file() {
+                found.push(path);
+            }
+        }
+    }
+    found.sort();
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_tell_what_files_are() {
+        let of = |name: &str| media_type(Path::new(name));
+        assert_eq!(
+            (of("a/B.PNG"), of("film.mp4"), of("x"), of("x.what")),
+            ("image/png", "video/mp4", "application/octet-stream", "application/octet-stream")
+        );
+    }
+
+    #[test]
+    fn an_entrance_is_a_host() -> Result<(), Refusal> {
+        let target = Target::parse("postgres://ann:secret@127.0.0.1/atoll")?;
+        let entrance = Entrance::new("http://example.com/", &target)?;
+        assert_eq!(
+            (entrance.address.as_str(), entrance.credentials.as_str()),
+            ("example.com:80", "Basic YW5uOnNlY3JldA==")
+        );
+        for wrong in ["https://example.com", "example.com", "http://example.com/blobs", "http://"] {
+            assert!(Entrance::new(wrong, &target).is_err(), "{wrong}");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,71 @@
+//! A directory with a file, or several, for each table.
+//!
+//! Invariant: tables come behind those that their rows refer to.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use super::Refusal;
+use atoll_cli::client::{Target, quote_ident};
+
+/// Who refers to whom.
+const REFERENCES: &str = "SELECT c.relname, p.relname FROM pg_constraint k JOIN pg_class c ON c.oid = k.conrelid \
+     JOIN pg_class p ON p.oid = k.confrelid WHERE k.contype = 'f' AND c.oid <> p.oid";
+
+/// Its files, each with the table of its name: `users.csv`, `users.2.csv` and `users.json.gz` go into `users`.
+pub(super) async fn files(directory: &Path, target: &Target) -> Result<Vec<(String, PathBuf)>, Refusal> {
+    let unreadable = |e| Refusal::File(directory.display().to_string(), e);
+    let mut files = vec![];
+    for entry in std::fs::read_dir(directory).map_err(unreadable)? {
+        let path = entry.map_err(unreadable)?.path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        // What an earlier load has refused is no table's.
+        if path.is_file() && !name.starts_with('.') && !name.ends_with(".rej") {
+            files.push((name.split('.').next().unwrap_or_default().to_lowercase(), path));
+        }
+    }
+    if files.is_empty() {
+        return Err(Refusal::Wrong(format!("{}: there are no files", directory.display())));
+    }
+    let mut client = target.connect().await?;
+    let found = client.query(REFERENCES).await?;
+    client.close().await;
+    let text = |row: &atoll_cli::client::Row, at| row.get(at).unwrap_or_default().into_owned();
+    let mut parents: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for row in &found.rows {
+        parents.entry(text(row, 0)).or_default().push(text(row, 1));
+    }
+    files.sort_by_cached_key(|(table, path)| (depth(table, &parents), table.clone(), path.clone()));
+    Ok(files.into_iter().map(|(table, path)| (quote_ident(&table), path)).collect())
+}
+
+/// The length of the longest chain of tables above one. In a circle there is no order, and it ends somewhere.
+fn depth(table: &str, parents: &BTreeMap<String, Vec<String>>) -> usize {
+    let mut level = vec![table];
+    for depth in 0..=parents.len() {
+        level = level.iter().flat_map(|table| parents.get(*table)).flatten().map(String::as_str).collect();
+        level.sort_unstable();
+        level.dedup();
+        if level.is_empty() {
+            return depth;
+        }
+    }
+    parents.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parents_come_first() {
+        let pairs = [("reads", "users"), ("reads", "articles"), ("comments", "reads"), ("a", "b"), ("b", "a")];
+        let mut parents: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for (child, parent) in pairs {
+            parents.entry(child.to_owned()).or_default().push(parent.to_owned());
+        }
+        let depths = ["users", "reads", "comments", "other"].map(|table| depth(table, &parents));
+        assert_eq!(depths, [0, 1, 2, 0]);
+        assert_eq!(depth("a", &parents), parents.len());
+    }
+}

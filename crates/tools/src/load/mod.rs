@@ -1,0 +1,368 @@
+//! `atoll load`: files into a table, through COPY.
+//!
+//! Invariant: each row of a file is loaded, or stands in the reject file, or is part of the lines that are named when the load
+//! stops, so it can be continued without losing or doubling a row.
+
+mod account;
+mod blobs;
+mod csv_rows;
+mod dates;
+mod directory;
+mod encoding;
+mod interrupt;
+mod json;
+mod layout;
+mod numbers;
+pub mod pipeline;
+pub mod progress;
+mod reader;
+mod records;
+mod rejects;
+#[cfg(test)]
+mod tests;
+mod text;
+mod values;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use clap::{Args, ValueEnum};
+use encoding_rs::Encoding;
+use tokio::sync::{mpsc, oneshot};
+
+use account::Account;
+use atoll_cli::client::{ClientError, Target, quote_literal};
+use atoll_cli::term;
+use dates::DateOrderArg;
+use interrupt::Interrupt;
+use layout::TableColumn;
+use numbers::{DecimalSeparator, ThousandsSeparator};
+use pipeline::{Counters, Loader, Reject, RejectSink};
+use progress::{Measure, Progress};
+use reader::{Ended, Reader};
+use rejects::RejectFile;
+
+/// Flags of `atoll load`.
+#[derive(Args, Clone, Debug)]
+pub struct LoadArgs {
+    /// The table, with its schema where it needs one
+    #[arg(required_unless_present = "dir")]
+    table: Option<String>,
+    /// Files or globs, plain or gzip; `-` is standard input
+    #[arg(required_unless_present_any = ["dir", "blobs"])]
+    files: Vec<String>,
+    /// Load each file of this directory into the table of its name, instead
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["table", "files", "columns"])]
+    dir: Option<PathBuf>,
+    /// Keep each file of this directory as a blob, instead, and write its name and the blob's id into the table's first two columns
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["files", "dir"])]
+    blobs: Option<PathBuf>,
+    /// Where the server takes blobs
+    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080", requires = "blobs")]
+    http_url: String,
+    /// The server
+    #[arg(long, env = "ATOLL_URL", default_value = crate::sql::DEFAULT_URL, hide_env_values = true)]
+    url: String,
+    /// The form of the files [default: by name: .json, .jsonl and .ndjson are JSON, others CSV]
+    #[arg(long)]
+    format: Option<Format>,
+    /// The encoding of files that have no byte order mark, such as windows-1252, macintosh or gbk [default: utf-8]
+    #[arg(long, value_name = "NAME", value_parser = encoding::parse_label)]
+    encoding: Option<&'static Encoding>,
+    /// Skip this many lines, such as a title, at the start of a CSV file
+    #[arg(long, default_value_t = 0, value_name = "N")]
+    skip_lines: u64,
+    /// Skip CSV columns and JSON keys that the table does not have
+    #[arg(long)]
+    ignore_extra: bool,
+    /// The columns of a CSV file, in its order, instead of its header's
+    #[arg(long, value_delimiter = ',', value_name = "NAMES")]
+    columns: Vec<String>,
+    /// The first record of a CSV file is data
+    #[arg(long)]
+    no_header: bool,
+    /// What stands between the fields of a CSV file [default: what its header tells, or a comma]
+    #[arg(short, long, value_parser = delimiter)]
+    delimiter: Option<char>,
+    /// The text that means NULL in an unquoted CSV field
+    #[arg(long, default_value = "", value_name = "TEXT")]
+    null: String,
+    /// Remove blanks around CSV fields; quoted text keeps the blanks within its quotes
+    #[arg(long)]
+    trim: bool,
+    /// The decimal separator in number columns [default: point]
+    #[arg(long, value_name = "SEPARATOR")]
+    decimal: Option<DecimalSeparator>,
+    /// The thousands separator in number columns [default: none]
+    #[arg(long, value_name = "SEPARATOR")]
+    thousands: Option<ThousandsSeparator>,
+    /// The order of day, month and year in dates like 02.01.2001 [default: the server's DateStyle, normally mdy]
+    #[arg(long, value_name = "ORDER")]
+    date_order: Option<DateOrderArg>,
+    /// Refused rows that are allowed; one more stops the load
+    #[arg(long, default_value_t = 0, value_name = "N")]
+    max_errors: u64,
+    /// Write refused rows here [default: FILE.rej]
+    #[arg(long, value_name = "FILE")]
+    rejects: Option<PathBuf>,
+    /// Begin with this line of the file, to continue a load that stopped
+    #[arg(long, value_name = "LINE", default_value_t = 1)]
+    from_line: u64,
+    /// End with this line of the file
+    #[arg(long, value_name = "LINE")]
+    to_line: Option<u64>,
+    /// Connections used at once
+    #[arg(short, long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=64))]
+    jobs: u16,
+    /// Rows in one COPY, which is one transaction
+    #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u32).range(1..))]
+    batch_rows: u32,
+}
+
+/// The form of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Format {
+    /// Comma-separated values
+    Csv,
+    /// JSON objects: one on each line, or an array of them
+    Json,
+}
+
+impl Format {
+    /// What a file's name says.
+    fn of(file: &Path) -> Self {
+        let name = file.to_string_lossy().to_lowercase();
+        let name = name.strip_suffix(".gz").unwrap_or(&name);
+        let json = [".json", ".jsonl", ".ndjson"].iter().any(|suffix| name.ends_with(suffix));
+        if json { Self::Json } else { Self::Csv }
+    }
+}
+
+fn delimiter(text: &str) -> Result<char, String> {
+    let mut chars = text.chars();
+    match (text, chars.next(), chars.next()) {
+        ("\\t" | "tab", ..) => Ok('\t'),
+        (_, Some(c), None) if c.is_ascii() && !matches!(c, '"' | '\r' | '\n') => Ok(c),
+        _ => Err("one ASCII character, or `tab`".into()),
+    }
+}
+
+/// What ends a load before its rows are dealt with.
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("{0}: {1}")]
+    File(String, io::Error),
+    #[error("{0}")]
+    Wrong(String),
+}
+
+/// Runs the load.
+pub async fn run(args: LoadArgs) -> ExitCode {
+    match load(&args).await {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(refusal) => {
+            term::fail(&refusal);
+            let no_connection =
+                matches!(refusal, Refusal::Client(ClientError::Connect { .. } | ClientError::Url { .. }));
+            ExitCode::from(if no_connection { 2 } else { 1 })
+        }
+    }
+}
+
+async fn load(args: &LoadArgs) -> Result<bool, Refusal> {
+    let mut target = Target::parse(&args.url)?;
+    if let Some(order) = args.date_order {
+        target = target.with_date_style(order.date_style());
+    }
+    if let (Some(directory), Some(table)) = (&args.blobs, &args.table) {
+        let columns = table_columns(&target, table).await?;
+        let entrance = blobs::Entrance::new(&args.http_url, &target)?;
+        blobs::load(directory, &entrance, &target, (table, &columns), args.jobs.into()).await?;
+        return Ok(true);
+    }
+    let files = match (&args.dir, &args.table) {
+        (Some(directory), _) => directory::files(directory, &target).await?,
+        (None, table) => {
+            let table = table.clone().unwrap_or_default();
+            expand(&args.files)?.into_iter().map(|file| (table.clone(), file)).collect()
+        }
+    };
+    // All of them first: nothing is loaded if one has no table.
+    let mut columns = BTreeMap::new();
+    for (table, _) in &files {
+        if !columns.contains_key(table) {
+            columns.insert(table.clone(), table_columns(&target, table).await?);
+        }
+    }
+    if (args.from_line > 1 || args.to_line.is_some()) && files.len() > 1 {
+        return Err(Refusal::Wrong("--from-line and --to-line take one file".into()));
+    }
+    if args.rejects.is_some() && files.len() > 1 {
+        return Err(Refusal::Wrong("--rejects takes one file; without it each file has its own".into()));
+    }
+    let has_dates = columns.values().flatten().any(dates::has_date);
+    let check_dates = has_dates && args.date_order.is_none() && dates::server_reads_month_first(&target).await?;
+    let interrupt = Interrupt::listen();
+    for (i, (table, file)) in files.iter().enumerate() {
+        let args = LoadArgs { table: Some(table.clone()), ..args.clone() };
+        let done = load_file(&args, &target, &columns[table], file, check_dates, &interrupt).await;
+        let left = &files[i + 1..];
+        if !left.is_empty() && (interrupt.asked.is_cancelled() || !matches!(done, Ok(true))) {
+            let names: Vec<String> = left.iter().map(|(_, file)| file.display().to_string()).collect();
+            term::say(format_args!("not begun: {}", names.join(", ")));
+            return done.map(|_| false);
+        }
+        if !done? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// The files that names and globs stand for, in order.
+fn expand(patterns: &[String]) -> Result<Vec<PathBuf>, Refusal> {
+    let mut files = Vec::new();
+    for pattern in patterns {
+        if pattern == "-" || Path::new(pattern).exists() {
+            files.push(PathBuf::from(pattern));
+            continue;
+        }
+        let found = glob::glob(pattern).map_err(|e| Refusal::Wrong(format!("{pattern}: {e}")))?;
+        let before = files.len();
+        for file in found {
+            files.push(file.map_err(|e| Refusal::Wrong(e.to_string()))?);
+        }
+        if files.len() == before {
+            return Err(Refusal::Wrong(format!("{pattern}: no such file")));
+        }
+    }
+    Ok(files)
+}
+
+async fn table_columns(target: &Target, table: &str) -> Result<Vec<TableColumn>, Refusal> {
+    let part = |name: &str| match name.strip_prefix('"').and_then(|n| n.strip_suffix('"')) {
+        Some(quoted) => quoted.replace("\"\"", "\""),
+        None => name.to_lowercase(),
+    };
+    let (schema, name) = match table.split_once('.') {
+        Some((schema, name)) => (format!(" AND table_schema = {}", quote_literal(&part(schema))), part(name)),
+        None => (String::new(), part(table)),
+    };
+    let mut client = target.connect().await?;
+    let result = client
+        .query(&format!(
+            "SELECT column_name, data_type, is_nullable FROM information_schema.columns \
+             WHERE table_name = {}{schema} ORDER BY table_schema, ordinal_position",
+            quote_literal(&name)
+        ))
+        .await?;
+    client.close().await;
+    if result.rows.is_empty() {
+        return Err(Refusal::Wrong(format!("there is no table {table} in {}", target.database())));
+    }
+    let text = |row: &atoll_cli::client::Row, i| row.get(i).unwrap_or_default().into_owned();
+    let column = |r| TableColumn { name: text(r, 0), data_type: text(r, 1), nullable: text(r, 2) != "NO" };
+    Ok(result.rows.iter().map(column).collect())
+}
+
+/// Runs what may wait for input, in a thread of its own: that it waits must not keep the program from ending.
+fn apart<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> impl Future<Output = Result<T, Refusal>> {
+    let (tell, told) = oneshot::channel();
+    // Nobody is left to tell after a second Ctrl-C.
+    std::thread::spawn(move || drop(tell.send(work())));
+    async move { told.await.map_err(|_| Refusal::Wrong("reading failed".into())) }
+}
+
+/// Loads one file, and says what came of it; false if it stopped.
+async fn load_file(
+    args: &LoadArgs,
+    target: &Target,
+    columns: &[TableColumn],
+    file: &Path,
+    check_dates: bool,
+    interrupt: &Interrupt,
+) -> Result<bool, Refusal> {
+    let shown = if file.as_os_str() == "-" { "stdin".to_owned() } else { file.display().to_string() };
+    let read = Arc::new(AtomicU64::new(0));
+    let size = std::fs::metadata(file).ok().filter(std::fs::Metadata::is_file).map(|m| m.len());
+    let path = args.rejects.clone().unwrap_or_else(|| PathBuf::from(format!("{shown}.rej")));
+    let rejects = Arc::new(RejectFile::new(path, args.from_line > 1));
+    let counters = Arc::new(Counters { now: interrupt.now.clone(), ..Counters::default() });
+    let opening = apart({
+        let (args, columns, file) = (args.clone(), columns.to_vec(), file.to_owned());
+        let (read, counters, rejects) = (read.clone(), counters.clone(), rejects.clone());
+        move || Reader::open(args, columns, &file, check_dates, read, counters, rejects)
+    });
+    let opened = tokio::select! {
+        opened = opening => opened?,
+        () = interrupt.asked.cancelled() => Err("stopped before it was read".into()),
+    };
+    let reader = opened.map_err(|reason| Refusal::Wrong(format!("{shown}: {reason}")))?;
+    let unit = reader.unit();
+
+    let progress = Progress::start(&shown, Measure::Bytes(read, size), counters.clone());
+    let stopper = interrupt.stops(counters.clone());
+    let (sender, receiver) = mpsc::channel(usize::from(args.jobs));
+    let loader = Loader { target: target.clone(), jobs: usize::from(args.jobs), max_errors: args.max_errors };
+    let sink: Arc<RejectSink> = {
+        let rejects = rejects.clone();
+        Arc::new(move |reject: &Reject<'_>| rejects.write(reject))
+    };
+    let work = tokio::spawn({
+        let counters = counters.clone();
+        async move { loader.run(receiver, counters, sink).await }
+    });
+    let reading = apart(move || reader.pump(&sender));
+    let outcome = work.await.map_err(|e| Refusal::Wrong(format!("a loader ended: {e}")))?;
+    let ended = tokio::select! {
+        biased;
+        ended = reading => ended?,
+        () = interrupt.now.cancelled() => Ended::default(),
+    };
+    stopper.abort();
+
+    let loaded = counters.loaded.load(Ordering::Acquire);
+    let rejected = counters.rejected.load(Ordering::Acquire);
+    let untried = counters.untried.load(Ordering::Acquire);
+    let summary = progress.finish();
+    term::say(format_args!("{shown}: {summary}, {} rejected", term::thousands(rejected)));
+    rejects.close().map_err(|e| Refusal::File(rejects.path().display().to_string(), e))?;
+    if let Some(first) = rejects.first() {
+        term::say(format_args!("{shown}: rejected rows are in {}; {unit} {first}", rejects.path().display()));
+    }
+    for warning in &ended.warnings {
+        term::say(format_args!("{shown}: warning: {warning}"));
+    }
+    if let Some(failure) = &outcome.failure {
+        term::fail(format_args!("{shown}: {failure}"));
+    }
+    if let Some(error) = &ended.error {
+        term::fail(format_args!("{shown}: {error}"));
+    }
+    if rejected > args.max_errors {
+        term::fail(format_args!("{shown}: stopped after {rejected} rejected rows (--max-errors {})", args.max_errors));
+        if untried > 0 {
+            term::say(format_args!("{untried} rows of the same batches were not tried; they are in the reject file"));
+        }
+    }
+    let rest = if interrupt.now.is_cancelled() {
+        // What was read and not taken is gone. Rows are taken in order.
+        Some(outcome.parts.iter().map(|part| part.last + 1).max().unwrap_or(args.from_line))
+    } else {
+        outcome.resume.or(ended.rest)
+    };
+    let done = rest.is_none() && outcome.failure.is_none() && rejected <= args.max_errors;
+    if !done {
+        let account = Account::new(outcome.parts, rest, unit);
+        term::say(format_args!("{shown}: {}", account.sentence(loaded, rejected)));
+        account.advice().iter().for_each(|step| term::say(format_args!("{shown}: {step}")));
+    }
+    Ok(done)
+}

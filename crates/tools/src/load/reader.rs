@@ -1,0 +1,334 @@
+//! Reads a file into batches: CSV records and JSON objects are converted to the CSV that COPY takes.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tokio::sync::mpsc;
+
+use super::csv_rows::CsvRows;
+use super::dates::DateCheck;
+use super::encoding::check_utf8;
+use super::json::{JsonRows, Objects, spans_lines};
+use super::layout::{Given, Layout, TableColumn, find_header, separator_line};
+use super::numbers::NumberFormat;
+use super::pipeline::{Batch, Counters, Reject};
+use super::records::Records;
+use super::rejects::RejectFile;
+use super::text::{self, Buffered};
+use super::values::{BadRow, ValueRules};
+use super::{Format, LoadArgs};
+use atoll_cli::client::{quote_ident, quote_literal};
+
+/// Bytes of one batch, at most, but for its last row.
+const BATCH_BYTES: usize = 32 << 20;
+
+/// A file that is being read.
+pub struct Reader {
+    args: LoadArgs,
+    source: Source,
+    converter: Converter,
+    /// The first row of a CSV file, which was read to learn from it.
+    first: Option<(u64, Vec<u8>)>,
+    statement: Arc<str>,
+    batch: Batch,
+    dates: DateCheck,
+    counters: Arc<Counters>,
+    rejects: Arc<RejectFile>,
+}
+
+enum Source {
+    /// CSV records or JSON lines.
+    Records(Records<Buffered>),
+    JsonObjects(Objects<Buffered>),
+}
+
+impl Source {
+    fn next(&mut self, out: &mut Vec<u8>) -> io::Result<Option<u64>> {
+        match self {
+            Self::Records(records) => records.next(out),
+            Self::JsonObjects(objects) => objects.next(out),
+        }
+    }
+}
+
+enum Converter {
+    Csv(CsvRows),
+    Json(JsonRows),
+}
+
+impl Converter {
+    fn warnings(&self) -> Vec<String> {
+        let quote = |name: &String| format!("\"{name}\"");
+        let (skipped, others): (Vec<String>, Vec<String>) = match self {
+            Self::Csv(rows) => (rows.layout.skipped.iter().map(quote).collect(), rows.warnings()),
+            Self::Json(rows) => (rows.skipped.iter().map(quote).collect(), Vec::new()),
+        };
+        // The list reveals a misspelled name, whose column would otherwise stay empty unnoticed.
+        let skipped = (!skipped.is_empty()).then(|| format!("skipped extra columns: {}", skipped.join(", ")));
+        skipped.into_iter().chain(others).collect()
+    }
+}
+
+/// How reading ended.
+#[derive(Debug, Default)]
+pub struct Ended {
+    /// The first line of which nothing was handed on, unless all was.
+    pub rest: Option<u64>,
+    /// What was wrong there.
+    pub error: Option<io::Error>,
+    /// Warnings about values that were skipped or may have been misread.
+    pub warnings: Vec<String>,
+}
+
+impl Reader {
+    /// Opens a file, and finds out how it is written. `read` follows its bytes.
+    /// With `check_dates`, the reader looks for ambiguous dates.
+    ///
+    /// # Errors
+    /// Why it cannot be read, or not without being told more.
+    pub fn open(
+        args: LoadArgs,
+        columns: Vec<TableColumn>,
+        file: &Path,
+        check_dates: bool,
+        read: Arc<AtomicU64>,
+        counters: Arc<Counters>,
+        rejects: Arc<RejectFile>,
+    ) -> Result<Self, String> {
+        let numbers = NumberFormat::new(args.decimal, args.thousands)?;
+        let rules = ValueRules { numbers, null: args.null.clone(), trim: args.trim };
+        let text = text::open(file, args.encoding, read).map_err(|e| e.to_string())?;
+        let mut first = None;
+        let (source, converter) = match args.format.unwrap_or_else(|| Format::of(file)) {
+            Format::Json => {
+                let source = if spans_lines(&text.head) {
+                    Source::JsonObjects(Objects::new(text.input))
+                } else {
+                    Source::Records(Records::new(text.input, None))
+                };
+                (source, Converter::Json(JsonRows::new(columns, rules, args.ignore_extra)))
+            }
+            Format::Csv => {
+                let mut records = Records::new(text.input, Some(b'"'));
+                let layout = begin(&args, &columns, &text.head, &mut records, &mut first)?;
+                (Source::Records(records), Converter::Csv(CsvRows::new(layout, rules)))
+            }
+        };
+        let (columns_read, delimiter, null) = match &converter {
+            Converter::Csv(rows) => {
+                (rows.layout.columns.as_slice(), char::from(rows.layout.delimiter), args.null.as_str())
+            }
+            Converter::Json(rows) => (rows.columns.as_slice(), ',', ""),
+        };
+        let dates = if check_dates { DateCheck::new(columns_read, delimiter as u8) } else { DateCheck::default() };
+        let names: Vec<String> = columns_read.iter().map(|c| quote_ident(&c.name)).collect();
+        let statement = format!(
+            "COPY {} ({}) FROM STDIN WITH (FORMAT csv, DELIMITER {}, NULL {})",
+            args.table.as_deref().unwrap_or_default(),
+            names.join(", "),
+            quote_literal(&delimiter.to_string()),
+            quote_literal(null)
+        );
+        let (statement, batch) = (statement.into(), Batch::default());
+        let must_load_all = args.max_errors == 0 && args.from_line <= 1 && args.to_line.is_none();
+        let reader = Self { args, source, converter, first, statement, batch, dates, counters, rejects };
+        if must_load_all {
+            // Failing before the first row is loaded lets the user repeat the command with --encoding.
+            check_utf8(&text.head, reader.line())?;
+        }
+        Ok(reader)
+    }
+
+    /// What is counted: objects where lines are none.
+    pub fn unit(&self) -> &'static str {
+        if matches!(self.source, Source::JsonObjects(_)) { "object" } else { "line" }
+    }
+
+    /// The line that the next record begins on.
+    fn line(&self) -> u64 {
+        match (&self.first, &self.source) {
+            (Some((line, _)), _) => *line,
+            (None, Source::Records(records)) => records.line,
+            (None, Source::JsonObjects(objects)) => objects.number,
+        }
+    }
+
+    /// Reads and sends until the end or a stop.
+    pub fn pump(mut self, sender: &mpsc::Sender<Batch>) -> Ended {
+        let mut record = Vec::new();
+        loop {
+            if self.counters.stop.load(Ordering::Acquire) {
+                // What was read but not sent counts as not read.
+                let rest = self.batch.lines.first().copied().unwrap_or(self.line());
+                return self.finish(Some(rest), None);
+            }
+            let before = self.line();
+            match self.step(&mut record) {
+                Ok(true) => {}
+                Ok(false) => break,
+                Err(error) => {
+                    // The rows before are good.
+                    self.send(sender);
+                    return self.finish(Some(before), Some(error));
+                }
+            }
+            // The source rows may be much larger than the converted ones, if columns are skipped.
+            let bytes = self.batch.data.len().max(self.batch.raw.as_ref().map_or(0, |(raw, _)| raw.len()));
+            if self.batch.len() >= self.args.batch_rows as usize || bytes >= BATCH_BYTES {
+                self.send(sender);
+            }
+        }
+        self.send(sender);
+        self.finish(None, None)
+    }
+
+    fn finish(self, rest: Option<u64>, error: Option<io::Error>) -> Ended {
+        let unit = self.unit();
+        let mut warnings = self.converter.warnings();
+        warnings.extend(self.dates.doubts().iter().map(|doubt| doubt.warning(unit)));
+        Ended { rest, error, warnings }
+    }
+
+    /// Reads one record; false at the end.
+    fn step(&mut self, record: &mut Vec<u8>) -> io::Result<bool> {
+        record.clear();
+        let line = match self.first.take() {
+            Some((line, first)) => {
+                *record = first;
+                line
+            }
+            None => match self.source.next(record)? {
+                Some(line) => line,
+                None => return Ok(false),
+            },
+        };
+        if self.args.to_line.is_some_and(|last| line > last) {
+            return Ok(false);
+        }
+        if line >= self.args.from_line {
+            self.take(line, record)?;
+        }
+        Ok(true)
+    }
+
+    fn take(&mut self, line: u64, record: &[u8]) -> io::Result<()> {
+        let start = self.batch.data.len();
+        let (source, converted) = match &mut self.converter {
+            Converter::Csv(rows) => {
+                let Some(row) = rows.layout.row(record) else {
+                    return Ok(());
+                };
+                (row, rows.convert(line, row, &mut self.batch.data))
+            }
+            Converter::Json(_) if record.trim_ascii_start().is_empty() => return Ok(()),
+            Converter::Json(rows) => {
+                (record.strip_suffix(b"\n").unwrap_or(record), rows.convert(record, &mut self.batch.data))
+            }
+        };
+        let batch = &mut self.batch;
+        if let Err(bad) = converted {
+            batch.data.truncate(start);
+            return self.refuse(line, record, &bad);
+        }
+        self.dates.observe(line, &batch.data[start..]);
+        // The reject file shows source rows. A batch stores them separately only once a row was changed.
+        if batch.raw.is_none() && batch.data[start..] != *source {
+            batch.raw = Some((batch.data[..start].to_vec(), batch.ends.clone()));
+        }
+        if let Some((raw, ends)) = &mut batch.raw {
+            raw.extend_from_slice(source);
+            raw.push(b'\n');
+            ends.push(raw.len());
+        }
+        batch.data.push(b'\n');
+        batch.end_row(line);
+        Ok(())
+    }
+
+    fn refuse(&self, line: u64, row: &[u8], bad: &BadRow) -> io::Result<()> {
+        self.rejects.write(&Reject { line, sqlstate: bad.sqlstate, reason: &bad.reason, row })?;
+        if self.counters.rejected.fetch_add(1, Ordering::AcqRel) >= self.args.max_errors {
+            self.counters.stop.store(true, Ordering::Release);
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, sender: &mpsc::Sender<Batch>) {
+        if self.batch.is_empty() {
+            return;
+        }
+        let mut batch = std::mem::take(&mut self.batch);
+        batch.statement = self.statement.clone();
+        // The loaders receive until the sender is dropped, even after a stop.
+        let _ = sender.blocking_send(batch);
+    }
+}
+
+/// Reads what a CSV file begins with: its header, and the first row, which is left in `first`.
+fn begin(
+    args: &LoadArgs,
+    columns: &[TableColumn],
+    head: &[u8],
+    records: &mut Records<Buffered>,
+    first: &mut Option<(u64, Vec<u8>)>,
+) -> Result<Layout, String> {
+    records.skip_lines(args.skip_lines).map_err(|e| e.to_string())?;
+    let mut next = |says: &dyn Fn(&[u8]) -> bool| loop {
+        let mut record = Vec::new();
+        match records.next(&mut record).map_err(|e| e.to_string())? {
+            Some(line) if says(&record) => return Ok::<_, String>(Some((line, record))),
+            Some(_) => {}
+            None => return Ok(None),
+        }
+    };
+    let mut delimiter = args.delimiter.map(|d| d as u8);
+    let mut header = None;
+    if !args.no_header {
+        let is_text = |record: &[u8]| !record.trim_ascii_start().is_empty();
+        header = next(&is_text)?;
+        if let Some(named) = header.as_ref().and_then(|(_, record)| separator_line(record)) {
+            delimiter = delimiter.or(Some(named));
+            header = next(&is_text)?;
+        }
+        if header.is_none() {
+            return Err("the file is empty; a header was expected".into());
+        }
+    }
+    let given = Given {
+        table: args.table.as_deref().unwrap_or_default(),
+        delimiter,
+        columns: &args.columns,
+        null: &args.null,
+        ignore_extra: args.ignore_extra,
+    };
+    let header_text = header.as_ref().map(|(_, record)| record.as_slice());
+    let layout = Layout::new(header_text, columns, &given);
+    // With --ignore-extra, a title such as `Name,Sales report` would pass for a header.
+    if (layout.is_err() || args.ignore_extra)
+        && args.columns.is_empty()
+        && let Some((line, text)) = &header
+        && !text.trim_ascii_end().contains(&b'\n')
+        && let Some(found) = find_header(head, *line, columns, delimiter).filter(|found| *found > *line)
+    {
+        let above = found - 1;
+        return Err(format!(
+            "the header seems to be in line {found}; skip the lines above it with --skip-lines {above}"
+        ));
+    }
+    let mut layout = layout?;
+    *first = next(&|record: &[u8]| layout.row(record).is_some())?;
+    if let Some((_, row)) = first {
+        let is_told = delimiter.is_some() || (header.is_some() && args.columns.is_empty());
+        // Where bad rows are allowed, this may be one.
+        if let Some(other) = layout.doubt(row).filter(|_| !is_told && args.max_errors == 0) {
+            let n = layout.loaded.len();
+            return Err(format!(
+                "the first row has no comma, and {n} columns are expected: is --delimiter '{other}' missing?"
+            ));
+        }
+        layout.learn(row);
+    }
+    Ok(layout)
+}
